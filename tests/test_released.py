@@ -10,12 +10,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tools.list_api import routes
 
 from elanus.app import cli, settings
 
 LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
 SETTINGS = [line for line in LINES if " = " in line]
+ROUTES = [line for line in LINES if line.startswith("/")]
+MODULES = [line.split() for line in (Path(__file__).parent / "released_names.txt").read_text("utf-8").splitlines()]
 OFFERED = [line for line in LINES if line.startswith("elanus.")]
 
 
@@ -28,6 +31,17 @@ def test_commands_keep_their_options(words, capsys):
 
 def test_settings_keep_their_defaults():
     assert set(SETTINGS) <= {f"{one.name} = {one.default!r}" for one in settings.describe()}
+
+
+def test_routes_are_still_served():
+    assert set(ROUTES) <= set(routes())
+
+
+@pytest.mark.slow
+def test_every_released_module_and_top_level_name_imports():
+    names = [f"{module}.{name}" for module, *defined in MODULES for name in ("__name__", *defined)]
+    faults = [f"{name}: {fault}" for name in names if (fault := fault_of(name, "", ""))]
+    assert not faults, "\n" + "\n".join(faults)
 
 
 @pytest.mark.slow

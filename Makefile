@@ -20,7 +20,7 @@ SHAPE ?= cluster
 # How workers share the tests: `pytest_collection_modifyitems` in tests/conftest.py.
 WORKERS := -n auto --dist loadgroup --no-loadscope-reorder
 # A thousand runs of the simulator.
-SEEDS := tests/sim/test_sim_drill.py
+SEEDS := tests/testing/sim/test_seeds.py
 
 .PHONY: help setup demo serve test properties test-newest test-cluster test-brokers test-drills test-timed test-beside test-waiting test-alone test-seeds test-package check ci bench sim sim-hunt clean lint types
 

@@ -96,7 +96,7 @@ def limited(extra_bytes: int) -> str:
 
 def search(folder: Path, list_size: int) -> dict[str, Any]:
     """Search the file one query at a time; in a process of its own."""
-    from elanus.base.files import PosixFiles
+    from elanus.base.runtime.posix_files import PosixFiles
     from elanus.index import registry
 
     queries, truth = np.load(folder / "queries.npy"), np.load(folder / "truth.npy")

@@ -32,8 +32,8 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import DataType
 from elanus.search.masks import MaskCache, Masking, row_mask
-from elanus.segment.files import ScalarFile, SegmentData, encode_segment
-from elanus.segment.opened import HeldFile
+from elanus.segment.formats.files import ScalarFile, SegmentData, encode_segment
+from elanus.segment.formats.open_files import HeldFile
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
 

@@ -16,12 +16,12 @@ from pymilvus import MilvusClient
 
 from bench.milvus import AS_ROOT, TOKEN
 from bench.plain import DIM, NAME, search_call
-from elanus.app.settings import ServerSettings, Settings, StorageSettings
-from elanus.app.standalone import NODE_ID, Standalone
+from elanus.app.config.settings import ServerSettings, Settings, StorageSettings
+from elanus.app.server.standalone import NODE_ID, Standalone
 from elanus.model.caller import Caller
-from elanus.wire.calls import Calls
-from elanus.wire.gate import AccessGate
-from elanus.wire.logins import Logins
+from elanus.wire.auth.authenticate import Logins
+from elanus.wire.auth.authorize import AccessGate
+from elanus.wire.dispatch import Calls
 
 SEARCHES: Final = 6000
 ROWS: Final = 200

@@ -23,11 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import numpy as np
-
-from bench.environment import ROOT
-
-sys.path.insert(0, str(ROOT / "tests"))
-from services import BUCKET, s3_environment, start_etcd, start_minio
+from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
 
 K: Final = 10
 PARTITIONS: Final = 8

@@ -31,10 +31,10 @@ from bench.cli import FULL_DATA, SAMPLE
 from bench.environment import INSTALL, ROOT
 from bench.workload import Bools, Dataset, K, load
 from elanus.index import registry
-from elanus.index.binary import BinaryVectors
+from elanus.index.columns.binary import BinaryVectors
 from elanus.index.contract import RowMask, VectorIndex
-from elanus.index.kernels import library
-from elanus.index.plan import VectorSearch, search_planned
+from elanus.index.planner import VectorSearch, search_planned
+from elanus.index.scan.faiss_kernels import library
 from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric

@@ -18,11 +18,11 @@ from multiprocessing.connection import Connection
 import numpy as np
 import uvloop
 
-from elanus.base.real import real_doors
+from elanus.base.runtime.system import real_doors
 from elanus.link.transport import Link, StreamTransport
 from elanus.model.columns import Batch, Column
-from elanus.nodes.codec import through_codec
-from elanus.testing.conformance_transport import Desk, Parcel, Postman
+from elanus.nodes.protocols.codec import through_codec
+from elanus.testing.conformance.transport import Desk, Parcel, Postman
 
 SECONDS = 1.5
 LINK = Link("127.0.0.1:0", "bench")

@@ -13,25 +13,21 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import numpy as np
+from tests.support.services import BUCKET, Broker, Radosgw, free_port, s3_environment
 
-from bench.environment import ROOT
 from bench.object_log import confirmed, rate, timed
-from elanus.app.stores import open_log, open_objects
-from elanus.base.doors import Doors
-from elanus.base.real import real_doors
+from elanus.app.config.store_urls import open_log, open_objects
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.channel import ORIGIN
 from elanus.objects.store import ObjectStore
 from elanus.wal.log import SharedLog
-
-sys.path.insert(0, str(ROOT / "tests"))
-from services import BUCKET, Broker, Radosgw, free_port, s3_environment
 
 SMALL, LARGE = "elanus-dml_0", "elanus-dml_1"
 RECORD_BYTES = 1024

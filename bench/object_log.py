@@ -23,14 +23,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from bench.environment import ROOT
-from elanus.app.stores import open_objects
-from elanus.base.doors import Doors
-from elanus.base.real import real_doors
+from elanus.app.config.store_urls import open_objects
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.channel import ORIGIN
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore
-from elanus.wal.objects import ObjectLog
-from elanus.wal.slots import Key, encode_data
+from elanus.wal.object_store.format import Key, encode_data
+from elanus.wal.object_store.log import ObjectLog
 
 PCHANNEL = "elanus-dml_0"
 RECORD_BYTES = 1024

@@ -41,7 +41,7 @@ from elanus.model.requests import (
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.testing.client import STRONG, Client
-from elanus.testing.composition import Options, RealGround, World
+from elanus.testing.harness.standalone import Options, RealGround, World
 from elanus.text.analyzer import make_analyzer
 
 K = 10

@@ -23,7 +23,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, IndexFile
 from elanus.model.types import DataType
 from elanus.search.masks import filter_mask
-from elanus.segment.opened import HeldFile
+from elanus.segment.formats.open_files import HeldFile
 from elanus.segment.sealed import BuiltScalar, SealedSegment
 
 ROWS = 1_000_000

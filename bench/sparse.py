@@ -86,7 +86,7 @@ def queries(terms: int) -> list[np.ndarray]:
 def ours(data: Collection) -> Callable[[np.ndarray], np.ndarray]:
     """The index over the collection; what answers a query with scores."""
     from elanus.index import registry
-    from elanus.index.sparse import packed_queries
+    from elanus.index.columns.sparse import packed_queries
     from elanus.model.schema import FieldSchema
     from elanus.model.types import DataType
 

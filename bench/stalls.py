@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.pieces import repeated
+from elanus.base.chunked_numpy import repeated
 from elanus.index.registry import build as build_vectors
 from elanus.index.registry import build_scalar, resolve
 from elanus.model.columns import Column

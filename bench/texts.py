@@ -65,7 +65,7 @@ async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], A
     from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
     from elanus.model.types import DataType
     from elanus.testing.client import STRONG, Client
-    from elanus.testing.composition import Options, RealGround, World
+    from elanus.testing.harness.standalone import Options, RealGround, World
 
     key = FieldSchema(0, "id", DataType.INT64, is_primary=True)
     text = FieldSchema(0, "text", DataType.VARCHAR, type_params={"max_length": "9999", "enable_analyzer": "true"})

@@ -19,10 +19,10 @@ import pyarrow as pa
 import tantivy
 
 from bench.texts import WORD, documents, tantivy_index
-from elanus.expr.tree import MatchText, Operand, OperandKind
+from elanus.expr.binding.bound_tree import MatchText, Operand, OperandKind
 from elanus.index.registry import build_scalar, load_scalar
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.scalars.texts import WORDS, word_indexes
+from elanus.index.scalars.text_index import WORDS, word_indexes
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType

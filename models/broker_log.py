@@ -1,7 +1,7 @@
 """Every behaviour of the log on a message broker within small bounds: messages late, twice, out of order or lost,
 answers that name a copy, owners that overlap, truncation, a follower that answers Strong reads.
 
-What counts is decided by the production code itself (`elanus.wal.acceptance.accept`), which the switches bend. There is
+What counts is decided by the production code itself (`elanus.wal.mq.fencing.accept`), which the switches bend. There is
 one topic, to which anybody may append at any time. Each owner takes over when the coordinator has given out its term.
 Two of the same term are two attempts at one term, which no coordinator wants and the log still has to bear. A message
 that was sent is stored at any later time, or never; some are stored a second time, still later.
@@ -39,7 +39,7 @@ from typing import NamedTuple
 
 from exploring import Found, first_broken, report, search
 
-from elanus.wal.acceptance import CUT, WHOLE, Claim, Kind, Standing, accept
+from elanus.wal.mq.fencing import CUT, WHOLE, Claim, Kind, Standing, accept
 
 Record = tuple[int, int, int]
 """(term, number, token of the owner)"""

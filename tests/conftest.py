@@ -16,9 +16,9 @@ import pytest
 from threadpoolctl import threadpool_limits
 
 from elanus.app import embedded
-from elanus.base.real import available_cores
-from elanus.index.kernels import initialize_thread
-from servers import DrillServer, start_helper
+from elanus.base.runtime.system import available_cores
+from elanus.index.scan.faiss_kernels import initialize_thread
+from tests.support.servers import DrillServer, start_helper
 
 # The machines that run these tests are shared: a slow example is not a fault. Properties play the same examples in each
 # run; `make properties` looks for new ones, and a failure prints how to repeat it.

@@ -1,7 +1,8 @@
 """What was released goes on working: commands with their options, settings with their defaults, and the classes and
 functions that programs build upon, with the names of their arguments (`=...`: may be left out).
 
-`released.txt` lists them, and a release adds to it. What gets another name or place is entered in `base/former.py`."""
+`released.txt` lists them, and `tools/list_api.py` extends it at each release. Anything renamed or moved needs an entry
+in `base/compat_aliases.txt`."""
 
 import inspect
 import re
@@ -12,7 +13,8 @@ from typing import Any
 import pytest
 from tools.list_api import routes
 
-from elanus.app import cli, settings
+from elanus.app import cli
+from elanus.app.config import settings
 
 LINES = (Path(__file__).parent / "released.txt").read_text(encoding="utf-8").splitlines()
 COMMANDS = [line.removeprefix("$ elanus ").split() for line in LINES if line.startswith("$")]
@@ -61,6 +63,9 @@ def fault_of(name: str, opening: str, arguments: str) -> str:
     now = inspect.signature(found)
     if inspect.isclass(holder) and inspect.isfunction(inspect.getattr_static(holder, found.__name__)):
         now = now.replace(parameters=list(now.parameters.values())[1:])
+    function = found.__init__ if inspect.isclass(found) else found
+    former = {new: old for old, new in getattr(function, "renamed_arguments", {}).items()}
+    now = now.replace(parameters=[one.replace(name=former.get(one.name, one.name)) for one in now.parameters.values()])
     then = inspect.signature(eval(f"lambda {arguments.removesuffix(')')}: None"))
     return refusal(now, then)
 

@@ -17,7 +17,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 WHEEL_BYTES_MAX = 8 * 1024 * 1024
 VERSIONS = ("3.11", "3.12", "3.13", "3.14")
-COMPILED = "from elanus.base.kernel import is_compiled; print(is_compiled())"
+COMPILED = "from elanus.base.jit import is_compiled; print(is_compiled())"
 EMBEDDED = "import elanus; client = elanus.connect('store'); print(client.list_collections()); client.close()"
 PYMILVUS = ("pymilvus==2.6.6", "pymilvus>=3")
 """The oldest that Elanus takes, and what brings the newest."""

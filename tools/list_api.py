@@ -16,9 +16,10 @@ from importlib import import_module
 from pathlib import Path
 
 import elanus
-from elanus.app import cli, settings
-from elanus.wire import backups
+from elanus.app import cli
+from elanus.app.config import settings
 from elanus.wire.rest import paths, version1
+from elanus.wire.serving import backup_http
 
 TESTS = Path(__file__).resolve().parents[1] / "tests"
 SOURCE = Path(elanus.__file__).parent
@@ -37,23 +38,23 @@ PUBLIC_MODULES = (
     "elanus.model.schema",
     "elanus.model.types",
     "elanus.objects.store",
-    "elanus.testing.cases",
+    "elanus.testing.conformance.cases",
     "elanus.testing.client",
-    "elanus.testing.cluster",
-    "elanus.testing.composition",
-    "elanus.testing.conformance_files",
-    "elanus.testing.conformance_filtered",
-    "elanus.testing.conformance_follower",
-    "elanus.testing.conformance_index",
-    "elanus.testing.conformance_log",
-    "elanus.testing.conformance_meta",
-    "elanus.testing.conformance_metric",
-    "elanus.testing.conformance_models",
-    "elanus.testing.conformance_objects",
-    "elanus.testing.conformance_transport",
-    "elanus.testing.definer",
+    "elanus.testing.harness.cluster",
+    "elanus.testing.harness.standalone",
+    "elanus.testing.conformance.files",
+    "elanus.testing.conformance.filtered_search",
+    "elanus.testing.conformance.wal_follower",
+    "elanus.testing.conformance.index",
+    "elanus.testing.conformance.wal",
+    "elanus.testing.conformance.meta",
+    "elanus.testing.conformance.metric",
+    "elanus.testing.conformance.models",
+    "elanus.testing.conformance.objects",
+    "elanus.testing.conformance.transport",
+    "elanus.testing.harness.ddl_workload",
     "elanus.testing.invariants",
-    "elanus.testing.outage",
+    "elanus.testing.fault_proxy",
     "elanus.testing.plugin",
     "elanus.testing.sim.scenario",
     "elanus.text.extensions",
@@ -73,7 +74,7 @@ def routes() -> Iterator[str]:
     """Yield each path of the REST and backup APIs."""
     yield from (f"/v2/vectordb/{path}" for path in paths.PATHS)
     yield from (f"/v1/vector/{path}" for path in (*version1.GET_PATHS, *version1.POST_PATHS))
-    yield from (f"/elanus/{path}" for path in backups.PATHS)
+    yield from (f"/elanus/{path}" for path in backup_http.PATHS)
 
 
 def signature(function: object, *, bound: bool = False) -> str:

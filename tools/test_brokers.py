@@ -11,8 +11,8 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
-from services import Broker, free_port
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from tests.support.services import Broker, free_port
 
 ROOT = Path(__file__).resolve().parents[1]
 BROKERS = {"ELANUS_KAFKA": "kafka.sh", "ELANUS_PULSAR": "pulsar.sh"}

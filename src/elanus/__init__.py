@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from elanus.app.embedded import address, connect
-from elanus.base.former import keep_former_names
+from elanus.base import compat
 
 if TYPE_CHECKING:
     from elanus.exchange import read, write
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 __version__ = "0.1.0"
 __all__ = ["__version__", "address", "connect", "read", "write"]
 
-keep_former_names()
+compat.install()
 
 
 def __getattr__(name: str) -> object:

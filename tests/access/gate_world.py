@@ -8,15 +8,15 @@ from typing import Any, Final, cast
 
 import bcrypt
 from pymilvus.grpc_gen import common_pb2, milvus_pb2
-from test_decide import allows
 
-from elanus.access.decide import Rights
+from elanus.access.authorize import Rights
 from elanus.access.policy import ADMIN, FIRST_POLICY, Grant, Policy, Role, User
 from elanus.model.errors import CallerError
 from elanus.model.requests import CollectionRequest
-from elanus.wire.gate import AccessGate
-from elanus.wire.messages import messages
-from elanus.wire.table import CALLS
+from elanus.wire.auth.authorize import AccessGate
+from elanus.wire.proto.messages import messages
+from elanus.wire.rpc_table import CALLS
+from tests.access.test_decide import allows
 
 PASSWORD: Final = "right-password"
 GRANTED: Final = {

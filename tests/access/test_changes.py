@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from elanus.access.authorize import Rights
 from elanus.access.changes import (
     ChangePassword,
     CreateRole,
@@ -17,7 +18,6 @@ from elanus.access.changes import (
     GiveRole,
     TakeRole,
 )
-from elanus.access.decide import Rights
 from elanus.access.grants import (
     ChangeGrant,
     ChangeGroup,

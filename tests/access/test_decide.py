@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from elanus.access.decide import Rights
+from elanus.access.authorize import Rights
 from elanus.access.policy import ANY, FIRST_POLICY, Grant, Policy, PrivilegeGroup, Role, User
 from elanus.access.privileges import GROUPS, IMPLIED, PRIVILEGES
 

@@ -12,19 +12,19 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 import pytest
-from gate_world import PASSWORD, USERS, Known, decision, request_of
 
-from elanus.base.real import real_doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.errors import RequestError
 from elanus.model.requests import CollectionReply, CollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.wire.gate import AccessGate
-from elanus.wire.http_server import HttpServer
-from elanus.wire.logins import Logins
-from elanus.wire.messages import SERVICE
+from elanus.wire.auth.authenticate import Logins
+from elanus.wire.auth.authorize import AccessGate
+from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.paths import PATHS
-from elanus.wire.table import CALLS
+from elanus.wire.rpc_table import CALLS
+from elanus.wire.serving.http_server import HttpServer
+from tests.access.gate_world import PASSWORD, USERS, Known, decision, request_of
 
 BODY: Final = {
     "dbName": "default",

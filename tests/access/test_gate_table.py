@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from gate_world import LATER, PROTOCOL, USERS, decision, twin
-
-from elanus.wire.table import CALLS
+from elanus.wire.rpc_table import CALLS
+from tests.access.gate_world import LATER, PROTOCOL, USERS, decision, twin
 
 
 def test_the_gate_decides_as_its_twin() -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import bcrypt
 import pytest
 
-from elanus.access.decide import Rights
+from elanus.access.authorize import Rights
 from elanus.access.errors import WrongPasswordError
 from elanus.access.policy import FIRST_POLICY, Policy, User
 from elanus.base.errors import OverloadedError
@@ -20,8 +20,8 @@ from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
 from elanus.model.requests import PasswordRequest
 from elanus.nodes.proxy.proxy import Proxy
-from elanus.wire.gate import AccessGate
-from elanus.wire.logins import WAITING_EACH_MAX, Logins, credential_of
+from elanus.wire.auth.authenticate import WAITING_EACH_MAX, Logins, credential_of
+from elanus.wire.auth.authorize import AccessGate
 
 
 def rights(**passwords: str) -> Rights:

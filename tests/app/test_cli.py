@@ -20,9 +20,9 @@ import pymilvus
 import pytest
 
 import elanus
-import servers
 from elanus.app.cli import main, parser
-from elanus.app.flags import FLAGS
+from elanus.app.commands.flags import FLAGS
+from tests.support import servers
 
 Serve = Callable[..., Any]
 

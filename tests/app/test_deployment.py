@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from elanus.app import settings
 from elanus.app.cli import parser
-from elanus.app.stores import kafka_location
-from elanus.wal.pulsar_settings import client_properties, pulsar_location
+from elanus.app.config import settings
+from elanus.app.config.store_urls import kafka_location
+from elanus.wal.mq.pulsar_settings import client_properties, pulsar_location
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"

@@ -22,11 +22,12 @@ import pymilvus
 import pytest
 
 import elanus
-from elanus.app import embedded, tables
+from elanus.app import embedded
 from elanus.app.cli import main
+from elanus.app.commands import tables
 from elanus.app.embedded import runtime_folder
 from elanus.base.errors import ElanusError, InUseError, StorageError
-from elanus.exchange import handing_over, sources
+from elanus.exchange import bulk_import, file_readers
 
 pytestmark = pytest.mark.slow
 
@@ -246,14 +247,14 @@ def test_many_rows_of_a_file_are_handed_over_and_are_those_that_would_be_sent(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where numbers are whole, or missing, in one part of the file and not in another."""
-    monkeypatch.setattr(sources, "_BATCH_ROWS", 3)
+    monkeypatch.setattr(file_readers, "_BATCH_ROWS", 3)
     table = tmp_path / "table.jsonl"
     values: list[Any] = [1, 2, 3, 4.5, None, 6, None, None, None, 10, (1 << 53) + 1, 12, 13.5]
     with table.open("w") as file:
         for number, value in enumerate(values):
             row = {"id": number, "value": value, "vector": [number, 0.5], "text": f"the text of {number}"}
             file.write(json.dumps(row) + "\n")
-    files = folder / "objects" / handing_over.FOLDER
+    files = folder / "objects" / bulk_import.FOLDER
 
     def take_in(name: str, handed_over_rows_min: int) -> str:
         monkeypatch.setattr(tables, "HANDED_OVER_ROWS_MIN", handed_over_rows_min)
@@ -268,11 +269,11 @@ def test_many_rows_of_a_file_are_handed_over_and_are_those_that_would_be_sent(
 
     client, told = elanus.connect(folder), "the table, among rows 0 to 0: .*1 rows before them are written"
     row = {"id": 100, "value": 0.5, "vector": [0.5, 1.5], "text": "x"}
-    monkeypatch.setattr(handing_over, "FILE_BYTES", 1)
+    monkeypatch.setattr(bulk_import, "FILE_BYTES", 1)
     parts = [pa.RecordBatch.from_pylist([one]) for one in (row, {**row, "vector": [0.5]})]
     with pytest.raises(ElanusError, match=told):
-        handing_over.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
+        bulk_import.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
     client.drop_collection("handed")
     with pytest.raises(ElanusError, match="handed"):
-        handing_over.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
+        bulk_import.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
     client.close()

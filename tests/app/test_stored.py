@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from pymilvus import DataType, MilvusClient
 
-from servers import DrillServer, elanus
+from tests.support.servers import DrillServer, elanus
 
 STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}

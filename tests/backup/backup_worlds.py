@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from elanus.app.backup import Backup, back_up, backup_in
-from elanus.app.restore import Name, Wanted, restore
-from elanus.base.doors import Doors
+from elanus.app.admin.backup import Backup, back_up, backup_in
+from elanus.app.admin.restore import Name, Wanted, restore
 from elanus.base.errors import UnavailableError
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.catalog import fetch_all
 from elanus.meta.records import MOMENTS, RESTORES, SHARDS, ShardPointer, decode
 from elanus.model.segment import Manifest
-from elanus.nodes.active import active_coordinator
-from elanus.nodes.backup_contracts import KEPT_S, Backups
-from elanus.nodes.coordinator.keeping import LOOK_S
+from elanus.nodes.cluster.coordinator_client import active_coordinator
+from elanus.nodes.coordinator.backup.file_pins import LOOK_S
+from elanus.nodes.protocols.backup import KEPT_S, Backups
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 from elanus.objects.store import ObjectStore
-from elanus.testing.cluster import ClusterWorld
-from elanus.testing.composition import World
+from elanus.testing.harness.cluster import ClusterWorld
+from elanus.testing.harness.standalone import World
 
 
 def server_of(world: World) -> Backups:

@@ -6,9 +6,9 @@ import logging
 from collections.abc import Iterator
 
 import pytest
-from bad_world import World
 
-from servers import DrillServer
+from tests.bad_input.bad_world import World
+from tests.support.servers import DrillServer
 
 
 @pytest.fixture(scope="session")

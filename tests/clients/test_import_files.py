@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient
 
-from servers import DrillServer
+from tests.support.servers import DrillServer
 
 ROWS = 3000
 

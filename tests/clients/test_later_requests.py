@@ -9,7 +9,7 @@ import pymilvus
 import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
-from servers import DrillServer
+from tests.support.servers import DrillServer
 
 if not hasattr(pymilvus, "FunctionChain"):
     pytest.skip("the installed pymilvus can't ask for these", allow_module_level=True)

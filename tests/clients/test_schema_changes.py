@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from test_everyday import INTERPRETERS, is_later, run_script
+
+from tests.clients.test_everyday import INTERPRETERS, is_later, run_script
 
 
 @pytest.mark.slow

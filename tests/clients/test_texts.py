@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusClient, MilvusException, RRFRanker
 
-from servers import DrillServer
+from tests.support.servers import DrillServer
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from hosts import lacking
-
-from services import Service, free_port
+from tests.cluster.hosts import lacking
+from tests.support.services import Service, free_port
 
 HERE = Path(__file__).resolve().parent
 SAMPLE = HERE.parents[1] / "deploy" / "nginx.conf"

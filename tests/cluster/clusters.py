@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from balancers import nginx
-from hosts import Hosts
-from logs import ClusterLog, cluster_log
 from pymilvus import MilvusClient
 
-from servers import elanus
-from services import Radosgw, Service, s3_environment, start_etcd, start_minio, start_moto
+from tests.cluster.balancers import nginx
+from tests.cluster.hosts import Hosts
+from tests.cluster.logs import ClusterLog, cluster_log
+from tests.support.servers import elanus
+from tests.support.services import Radosgw, Service, s3_environment, start_etcd, start_minio, start_moto
 
 LEASE_S = 2.0
 READY_S_MAX = 60.0

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from services import find_etcd
+from tests.support.services import find_etcd
 
 READY_S_MAX = 60.0
 

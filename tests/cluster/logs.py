@@ -16,17 +16,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from elanus.base.doors import Doors
-from elanus.base.real import real_doors
-from elanus.wal.acceptance import CUT, Kind, accept
-from elanus.wal.kafka import KafkaBroker
-from elanus.wal.kafka_settings import KafkaLocation
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.wal.log import TruncatedError
-from elanus.wal.messages import decode_message
-from elanus.wal.pulsar import PulsarBroker
-from elanus.wal.pulsar_settings import pulsar_location
-from elanus.wal.topic import Broker as Topics
-from services import Broker, free_port
+from elanus.wal.mq.client import Broker as Topics
+from elanus.wal.mq.fencing import CUT, Kind, accept
+from elanus.wal.mq.format import decode_message
+from elanus.wal.mq.kafka import KafkaBroker
+from elanus.wal.mq.kafka_settings import KafkaLocation
+from elanus.wal.mq.pulsar import PulsarBroker
+from elanus.wal.mq.pulsar_settings import pulsar_location
+from tests.support.services import Broker, free_port
 
 KAFKA_BROKERS = 3
 REPLACED_S = 6.0

@@ -5,21 +5,18 @@ from __future__ import annotations
 import http.client
 import json
 import ssl
-import sys
 import threading
 import time
 from pathlib import Path
 
 import grpc
 import pytest
-from balancers import TcpBalancer, nginx, self_signed
 from pymilvus import MilvusClient
 
 from elanus.base.limits import REQUEST_BYTES_MAX
-from services import free_port
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "wire"))
-from wire_serving import Serving, serving
+from tests.cluster.balancers import TcpBalancer, nginx, self_signed
+from tests.support.services import free_port
+from tests.wire.wire_serving import Serving, serving
 
 AGE_S = 1.0
 CLIENTS = 8

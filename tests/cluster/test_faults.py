@@ -17,13 +17,13 @@ from collections.abc import Callable, Iterator
 
 import numpy as np
 import pytest
-from clusters import LEASE_S, Cluster, RoleProcess, real_cluster, start_store, stop_for
-from hosts import need_hosts
-from logs import see_late_write
 from pymilvus import MilvusClient
-from workload import KINDS, Load
 
-from services import BUCKET
+from tests.cluster.clusters import LEASE_S, Cluster, RoleProcess, real_cluster, start_store, stop_for
+from tests.cluster.hosts import need_hosts
+from tests.cluster.logs import see_late_write
+from tests.cluster.workload import KINDS, Load
+from tests.support.services import BUCKET
 
 pytestmark = [pytest.mark.drill, pytest.mark.alone]
 

@@ -9,7 +9,8 @@ import threading
 from collections.abc import Iterator
 
 import pytest
-from hosts import Hosts, need_hosts
+
+from tests.cluster.hosts import Hosts, need_hosts
 
 
 @pytest.fixture

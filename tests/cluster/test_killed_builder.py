@@ -14,11 +14,11 @@ from pathlib import Path
 
 import psutil  # type: ignore[import-untyped]
 import pytest
-from clusters import FAULT_MARKS, LEASE_S, RoleProcess, wait_serving
 from pymilvus import MilvusClient
 
-from filled import create, fill, normal_vectors
-from services import BUCKET, s3_environment, start_etcd, start_minio
+from tests.cluster.clusters import FAULT_MARKS, LEASE_S, RoleProcess, wait_serving
+from tests.support.filled import create, fill, normal_vectors
+from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
 
 pytestmark = [pytest.mark.drill, pytest.mark.alone]
 

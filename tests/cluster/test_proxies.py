@@ -18,10 +18,10 @@ from typing import Any
 
 import psutil
 import pytest
-from local import READY_S_MAX, Up
 from pymilvus import MilvusClient
 
-from certificates import Authority
+from tests.cluster.local import READY_S_MAX, Up
+from tests.support.certificates import Authority
 
 ROOT = "a-password-of-roots-own"
 ADA = "adas-own-password"

@@ -14,11 +14,11 @@ from typing import Any
 import numpy as np
 import psutil
 import pytest
-from local import READY_S_MAX, Up
 from pymilvus import MilvusClient, MilvusException
 
-from servers import elanus
-from services import find_etcd, start_etcd
+from tests.cluster.local import READY_S_MAX, Up
+from tests.support.servers import elanus
+from tests.support.services import find_etcd, start_etcd
 
 
 @pytest.fixture

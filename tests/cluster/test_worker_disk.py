@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clusters import RoleProcess, wait_serving
-from hosts import lacking
 from pymilvus import MilvusClient
 
-from services import Service, start_etcd
+from tests.cluster.clusters import RoleProcess, wait_serving
+from tests.cluster.hosts import lacking
+from tests.support.services import Service, start_etcd
 
 pytestmark = [pytest.mark.drill, pytest.mark.alone]
 

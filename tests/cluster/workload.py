@@ -7,18 +7,15 @@ from __future__ import annotations
 
 import itertools
 import random
-import sys
 import threading
 import time
 from collections import Counter
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 from pymilvus import MilvusClient
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "drills"))
-from drill_writers import KINDS, Kind, Writer, create, rows, total
+from tests.endurance.writers import KINDS, Kind, Writer, create, rows, total
 
 PROBE_KEYS = 16
 PROBE_WRITER = 90

@@ -13,14 +13,13 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.expr import FilterError, ShredCache, evaluate, filters, parse_filter, primary_key_values
-from elanus.expr.arrays import ListView
-from elanus.expr.like import LikeShape, compile_like
-from elanus.expr.sets import NumberSet
-from elanus.expr.shred import FLOAT, INTEGER, MISSING, STRING, shred_column
+from elanus.expr.execution.json_shredding import FLOAT, INTEGER, MISSING, STRING, shred_column
+from elanus.expr.operators.arrays import ListView
+from elanus.expr.operators.like import LikeShape, compile_like
+from elanus.expr.operators.sets import NumberSet
 from elanus.model.columns import Column
-from elanus.testing.clock import SeededRandom
-
-from .twin import INT64, SCHEMA, MemorySource, Row
+from elanus.testing.fakes.virtual_time import SeededRandom
+from tests.expr.twin import INT64, SCHEMA, MemorySource, Row
 
 
 class Columns:

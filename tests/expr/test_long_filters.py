@@ -7,9 +7,9 @@ import random
 import numpy as np
 import pytest
 
-from elanus.expr import FilterError, evaluate, filters, lexer, parse_filter
-
-from .twin import SCHEMA, Document, MemorySource
+from elanus.expr import FilterError, evaluate, filters, parse_filter
+from elanus.expr.parsing import lexer
+from tests.expr.twin import SCHEMA, Document, MemorySource
 
 NAMES = ("pk", "i8", "i64", "f", "d", "b", "s", "j", "ai", "as_", "i32", "ts", "$meta")
 ROWS = [

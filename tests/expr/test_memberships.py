@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from elanus.expr.errors import FilterError
 from elanus.expr.filters import parse_filter
-from elanus.expr.memberships import BloomFilter, RoaringBitmap, hashes_of
+from elanus.expr.operators.bloom_roaring import BloomFilter, RoaringBitmap, hashes_of
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
+from elanus.expr.binding.bound_tree import Compare
 from elanus.expr.errors import FilterError
 from elanus.expr.filters import parse_filter
-from elanus.expr.tree import Compare
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 

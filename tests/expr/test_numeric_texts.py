@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.expr import Lookup, ShredCache, evaluate, parse_filter
-from elanus.expr.tree import ColumnCompare, RowLeaf
+from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.registry import build_scalar, load_scalar
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.model.columns import Column

@@ -14,9 +14,8 @@ from elanus.expr import evaluate, parse_filter
 from elanus.model.channel import ORIGIN
 from elanus.model.segment import FileRef, SegmentEntry, ValueRange
 from elanus.search import pruning
-from elanus.segment import ranges
-
-from .twin import CASES, ROWS, SCHEMA, Case, MemorySource, Row
+from elanus.segment import min_max_stats
+from tests.expr.twin import CASES, ROWS, SCHEMA, Case, MemorySource, Row
 
 STORED = msgspec.structs.replace(
     SCHEMA, fields=tuple(field for field in SCHEMA.fields if field.name not in ("vector", "text", "st[v]"))
@@ -37,7 +36,8 @@ def needed(entries: list[SegmentEntry], text: str) -> list[bool]:
 def may_pass(text: str, segments: list[list[Row]]) -> list[bool]:
     """For each segment whether it would be opened."""
     entries = [
-        entry(number, ranges.value_ranges(MemorySource(rows).batch, STORED)) for number, rows in enumerate(segments)
+        entry(number, min_max_stats.value_ranges(MemorySource(rows).batch, STORED))
+        for number, rows in enumerate(segments)
     ]
     return needed(entries, text)
 
@@ -69,13 +69,14 @@ def test_ranges_of_cut_strings_rule_out_nothing_that_passes(
     characters: int, texts_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All pairs of few words as segments, under all tests of them."""
-    for module in (ranges, pruning):
+    for module in (min_max_stats, pruning):
         monkeypatch.setattr(module, "RANGE_CHARACTERS_MAX", characters)
     monkeypatch.setattr(pruning, "_TEXTS_MAX", texts_max)
     segments: list[list[Row]] = [[{"s": one}, {"s": other}] for one in WORDS for other in WORDS]
     everything = MemorySource([row for rows in segments for row in rows])
     entries = [
-        entry(number, ranges.value_ranges(MemorySource(rows).batch, STRINGS)) for number, rows in enumerate(segments)
+        entry(number, min_max_stats.value_ranges(MemorySource(rows).batch, STRINGS))
+        for number, rows in enumerate(segments)
     ]
     table = pruning.SegmentRanges(entries)
     for text in [*TESTS, *(f"not ({test})" for test in TESTS)]:

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from elanus.base.kernel import is_compiled
-from elanus.expr import shred
+from elanus.base.jit import is_compiled
 from elanus.expr.compiled.scan import locate
+from elanus.expr.execution import json_shredding
 from elanus.model.columns import Column
 
 pytestmark = [
@@ -27,7 +27,7 @@ pytestmark = [
 def compiled() -> None:
     """Until then a column is left to the decoder."""
     column = Column(pa.array([b"1"], pa.large_binary()))
-    while shred.scanned_column(column, ()) is None:
+    while json_shredding.scanned_column(column, ()) is None:
         threading.Event().wait(0.05)
 
 
@@ -64,7 +64,7 @@ def spelled(draw: st.DrawFn, value: Any) -> str:
 DOCUMENTS = st.one_of(st.none(), VALUES.flatmap(spelled).map(str.encode), st.just(b""), st.just(b"-0"), st.just(b"1E3"))
 
 
-def same(left: shred.Shred, right: shred.Shred) -> None:
+def same(left: json_shredding.Shred, right: json_shredding.Shred) -> None:
     assert left.kinds.tolist() == right.kinds.tolist()
     assert left.integers.tolist() == right.integers.tolist()
     assert left.numbers.tobytes() == right.numbers.tobytes()
@@ -80,9 +80,9 @@ def test_looking_finds_what_decoding_finds(documents: list[bytes | None], paths:
     values = pa.array([document if document is not None else b'{"a":1}' for document in documents], pa.large_binary())
     column = Column(values, None if valid.all() else valid).slice(min(start, len(documents) - 1), len(documents))
     for path in paths:
-        found = shred.scanned_column(column, path)
+        found = json_shredding.scanned_column(column, path)
         if found is not None:
-            same(found, shred.decoded_column(column, path))
+            same(found, json_shredding.decoded_column(column, path))
     assert len(locate.dispatcher().signatures) == 1, "it was compiled twice, the second time while a filter waited"
 
 
@@ -92,11 +92,18 @@ def test_plain_documents_are_not_decoded() -> None:
     texts = [json.dumps(document, ensure_ascii=False), json.dumps(document, separators=(",", ":"), ensure_ascii=False)]
     column = Column(pa.array([text.encode() for text in texts * 3], pa.large_binary()))
     for path, kind in (
-        (("n",), shred.INTEGER), (("f",), shred.FLOAT), (("s",), shred.STRING), (("t",), shred.BOOL),
-        (("l", 1), shred.INTEGER), (("o", "b"), shred.STRING), (("o", "a", 1, "z"), shred.STRING),
-        (("o", "n"), shred.MISSING), (("n", "x"), shred.MISSING), (("l", 2), shred.MISSING),
-    ):  # fmt: skip
-        found = shred.scanned_column(column, path)
+        (("n",), json_shredding.INTEGER),
+        (("f",), json_shredding.FLOAT),
+        (("s",), json_shredding.STRING),
+        (("t",), json_shredding.BOOL),
+        (("l", 1), json_shredding.INTEGER),
+        (("o", "b"), json_shredding.STRING),
+        (("o", "a", 1, "z"), json_shredding.STRING),
+        (("o", "n"), json_shredding.MISSING),
+        (("n", "x"), json_shredding.MISSING),
+        (("l", 2), json_shredding.MISSING),
+    ):
+        found = json_shredding.scanned_column(column, path)
         assert found is not None
         assert found.kinds.tolist() == [kind] * 6
-        same(found, shred.decoded_column(column, path))
+        same(found, json_shredding.decoded_column(column, path))

@@ -10,12 +10,11 @@ from hypothesis import strategies as st
 
 from elanus.expr import FilterError, evaluate, parse_filter
 from elanus.expr.errors import UnknownFunctionError
-from elanus.expr.parser import NESTING_MAX, parse
+from elanus.expr.parsing.parser import NESTING_MAX, parse
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.testing.clock import SeededRandom
-
-from .twin import SCHEMA, Document, MemorySource, Row
+from elanus.testing.fakes.virtual_time import SeededRandom
+from tests.expr.twin import SCHEMA, Document, MemorySource, Row
 
 PLAIN = CollectionSchema("plain", (FieldSchema(100, "pk", DataType.INT64, is_primary=True),))
 

@@ -13,8 +13,9 @@ import shapely
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from elanus.expr import FilterError, geometry, zones
-from elanus.expr.timestamps import iso_microseconds
+from elanus.expr import FilterError
+from elanus.expr.operators import geometry, time_zones
+from elanus.expr.operators.timestamps import iso_microseconds
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 NAMES = ("UTC", "Asia/Shanghai", "America/New_York", "Africa/Casablanca", "Australia/Lord_Howe", "Asia/Kathmandu")
@@ -32,7 +33,7 @@ def texts(values: list[str]) -> pa.Array:
 def test_offsets_are_those_of_datetime(moments: list[datetime], name: str) -> None:
     seconds = [(moment.replace(tzinfo=UTC) - EPOCH) // timedelta(seconds=1) for moment in moments]
     expected = [(EPOCH + timedelta(seconds=one)).astimezone(ZoneInfo(name)).utcoffset() for one in seconds]
-    found = zones.offsets_at(np.array(seconds, np.int64), name).tolist()
+    found = time_zones.offsets_at(np.array(seconds, np.int64), name).tolist()
     assert found == [int(offset.total_seconds()) for offset in expected if offset is not None]
 
 
@@ -40,13 +41,13 @@ def test_offsets_are_those_of_datetime(moments: list[datetime], name: str) -> No
 @given(st.lists(MOMENTS, max_size=20), st.sampled_from(NAMES), st.sampled_from(["", "Z", "+08:00", "-0330", "+05"]))
 def test_texts_are_read_as_literals_are(moments: list[datetime], name: str, offset: str) -> None:
     sent = [moment.isoformat(sep=" ") + offset for moment in moments]
-    parsed = zones.parse_texts(texts(sent), None, name)
+    parsed = time_zones.parse_texts(texts(sent), None, name)
     assert parsed.wrong == -1
     assert parsed.values.tolist() == [iso_microseconds(text, ZoneInfo(name)) for text in sent]
-    shown = zones.to_texts(parsed.values, name)
+    shown = time_zones.to_texts(parsed.values, name)
     # Offsets of old local mean times have seconds, which RFC 3339 cannot show.
-    assert (abs(zones.parse_texts(shown, None, "UTC").values - parsed.values) < 60 * zones.SECOND_US).all()
-    parts = zones.to_parts(parsed.values, name, ("year", "day", "microsecond")).to_pylist()
+    assert (abs(time_zones.parse_texts(shown, None, "UTC").values - parsed.values) < 60 * time_zones.SECOND_US).all()
+    parts = time_zones.to_parts(parsed.values, name, ("year", "day", "microsecond")).to_pylist()
     local = [datetime.fromisoformat(text) for text in shown.to_pylist()]
     assert parts == [[one.year, one.day, one.microsecond] for one in local]
 
@@ -63,9 +64,9 @@ def test_texts_are_read_as_literals_are(moments: list[datetime], name: str, offs
     ],
 )
 def test_times_that_clocks_skip_or_show_twice(name: str, clock: str, moment: str) -> None:
-    parsed = zones.parse_texts(texts([clock]), None, name)
+    parsed = time_zones.parse_texts(texts([clock]), None, name)
     assert parsed.values.tolist() == [iso_microseconds(clock, ZoneInfo(name))]
-    assert zones.to_texts(parsed.values, name).to_pylist() == [moment]
+    assert time_zones.to_texts(parsed.values, name).to_pylist() == [moment]
 
 
 @pytest.mark.parametrize(
@@ -73,8 +74,8 @@ def test_times_that_clocks_skip_or_show_twice(name: str, clock: str, moment: str
     ["", "soon", "2025-04-31 00:00:00", "2025-02-29", "2025-13-01", "2025-01-01 24:00:00", "2025-01-01T00:00:00+24:00"],
 )
 def test_times_that_do_not_exist(text: str) -> None:
-    assert zones.parse_texts(texts(["2025-01-01", text]), None, "UTC").wrong == 1
-    assert zones.parse_texts(texts(["2025-01-01", text]), np.array([True, False]), "UTC").values[1] == 0
+    assert time_zones.parse_texts(texts(["2025-01-01", text]), None, "UTC").wrong == 1
+    assert time_zones.parse_texts(texts(["2025-01-01", text]), np.array([True, False]), "UTC").values[1] == 0
 
 
 COORDINATES = st.integers(-4, 4)

@@ -7,13 +7,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from elanus.base.doors import Doors
-from elanus.base.real import SystemClock, real_doors
-from elanus.functions.providers.allowed import Allowance
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import SystemClock, real_doors
+from elanus.functions.providers.allowlist import Allowance
 from elanus.functions.providers.models import Models
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from model_servers import DIMENSION, KEY
+from tests.support.model_servers import DIMENSION, KEY
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from elanus.model.errors import BadParameterError, FieldNameError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema, StructSchema
 from elanus.model.schema_changes import AddFunctionField, AddStruct
 from elanus.model.types import DataType
-from elanus.rows.forms import DEFAULT_TIMEZONE, with_stored_defaults
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, with_stored_defaults
 
 TEXT = FieldSchema(101, "text", DataType.VARCHAR, type_params={"max_length": "99", "enable_analyzer": "true"})
 PLACE = FieldSchema(102, "place", DataType.GEOMETRY, nullable=True, default="POINT (1 2)")

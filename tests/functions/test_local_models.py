@@ -12,15 +12,15 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pytest
-from model_worlds import VECTOR, with_models
 
-from elanus.base.companion import CompanionError
 from elanus.base.errors import ElanusError
+from elanus.base.process.subprocess_rpc import CompanionError
 from elanus.functions.providers.models import Models
 from elanus.model.errors import FunctionUnavailableError, RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from packages import install, on_path, python_path
+from tests.functions.model_worlds import VECTOR, with_models
+from tests.support.packages import install, on_path, python_path
 
 pytestmark = pytest.mark.slow
 

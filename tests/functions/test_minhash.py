@@ -13,12 +13,12 @@ import xxhash
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.kernel import is_compiled
-from elanus.base.real import real_doors
-from elanus.functions.compiled.smallest import smallest, smallest_numpy
+from elanus.base.jit import is_compiled
+from elanus.base.runtime.system import real_doors
+from elanus.functions.compiled.minhash import smallest, smallest_numpy
 from elanus.functions.contract import Services
 from elanus.functions.minhash import MinHash, permutations, twister
-from elanus.index.signatures import numbers_of
+from elanus.index.columns.minhash import numbers_of
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType, FunctionType

@@ -11,16 +11,16 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pytest
-from model_worlds import VECTOR, with_models
 
 from elanus.base.errors import ElanusError, OverloadedError
-from elanus.base.real import SystemClock
-from elanus.functions.providers.calls import seconds_until
+from elanus.base.runtime.system import SystemClock
 from elanus.functions.providers.http import HttpDoor, Post
-from elanus.functions.providers.kept import KeptQueries
 from elanus.functions.providers.models import Models
+from elanus.functions.providers.query_cache import KeptQueries
+from elanus.functions.providers.retries import seconds_until
 from elanus.model.errors import FunctionUnavailableError, RequestError
-from model_servers import KEY, OPENAI, Fault, ModelServer, direction, serving
+from tests.functions.model_worlds import VECTOR, with_models
+from tests.support.model_servers import KEY, OPENAI, Fault, ModelServer, direction, serving
 
 
 @pytest.fixture

@@ -11,14 +11,14 @@ import pyarrow as pa
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
-from model_worlds import VECTOR, with_models
 
-from elanus.functions.providers import embedding, ranking
+from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.models import Models
 from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from model_servers import KEY, OPENAI, TEI, VLLM, Answer, Call, ModelServer, direction, likeness, serving
+from tests.functions.model_worlds import VECTOR, with_models
+from tests.support.model_servers import KEY, OPENAI, TEI, VLLM, Answer, Call, ModelServer, direction, likeness, serving
 
 INT8 = FieldSchema(101, "vector", DataType.INT8_VECTOR, type_params={"dim": "16"})
 TEXTS = ["the first text", "the second", "a third one"]
@@ -119,7 +119,7 @@ def ask(
 
 def test_every_provider_is_tried() -> None:
     assert {*CASES, "vertexai"} == set(embedding.FORMS)
-    assert {*RANKING} == set(ranking.FORMS)
+    assert {*RANKING} == set(rerank.FORMS)
 
 
 @pytest.mark.parametrize("provider", list(CASES))

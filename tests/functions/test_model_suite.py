@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from elanus.model.errors import RequestError
-from elanus.testing.conformance_models import check_embedding, check_reranker
-from packages import example, install, on_path
+from elanus.testing.conformance.models import check_embedding, check_reranker
+from tests.support.packages import example, install, on_path
 
 OTHERS = """
 import numpy as np

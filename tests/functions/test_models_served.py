@@ -22,9 +22,9 @@ from pymilvus import (
     RRFRanker,
 )
 
-from model_servers import DIMENSION, KEY, TEI, VLLM, Fault, ModelServer, direction, likeness, serving
-from servers import DrillServer
-from tokenizer_server import TokenizerServer, tokenizing
+from tests.support.model_servers import DIMENSION, KEY, TEI, VLLM, Fault, ModelServer, direction, likeness, serving
+from tests.support.servers import DrillServer
+from tests.support.tokenizer_server import TokenizerServer, tokenizing
 
 pytestmark = pytest.mark.slow
 

@@ -12,11 +12,11 @@ from typing import Any
 from hpack import Decoder, Encoder
 
 from elanus.http import frames
+from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
 from elanus.http.frames import frame
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
-from elanus.http.site import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
 
 ECHO, HOLD, WRITE = "/test.Service/Echo", "/test.Service/Hold", "/test.Service/Write"
 

@@ -10,11 +10,11 @@ from functools import partial
 
 import grpc
 import pytest
-from sites import ECHO, HOLD, WRITE, RawClient, Served, serving
 
 from elanus.http import frames
 from elanus.http.frames import Code, frame
 from elanus.http.limits import HttpLimits
+from tests.http.sites import ECHO, HOLD, WRITE, RawClient, Served, serving
 
 TIGHT = HttpLimits(
     request_bytes_max=1_000_000,
@@ -110,7 +110,7 @@ def test_a_body_that_says_it_is_too_large_is_refused_at_once() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["a silent start", "half a frame", "half a body", "an answer unread", "half a header"])
 def test_whoever_keeps_the_server_waiting_is_cut_off(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("elanus.http.greeting.GREETING_S_MAX", 0.3)
+    monkeypatch.setattr("elanus.http.protocol_detection.GREETING_S_MAX", 0.3)
     with serving(TIGHT) as served:
         began_s = time.monotonic()
         if kind in ("a silent start", "half a header"):

@@ -7,9 +7,9 @@ import random
 import socket
 
 import pytest
-from sites import serving
 
 from elanus.http.limits import HttpLimits
+from tests.http.sites import serving
 
 
 def talk(port: int, *parts: bytes) -> bytes:

@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from sites import ECHO, HOLD, WRITE, RawClient, packed, serving
 
 from elanus.http import frames
 from elanus.http.frames import frame
 from elanus.http.limits import HttpLimits
+from tests.http.sites import ECHO, HOLD, WRITE, RawClient, packed, serving
 
 UNBOUNDED = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 

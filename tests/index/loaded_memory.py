@@ -17,15 +17,15 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.doors import Doors
-from elanus.base.memory import keep_heap_small, release_memory
-from elanus.base.real import real_doors
-from elanus.index.complete import CompleteIndex
+from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
+from elanus.index.columns.sparse import packed_queries
 from elanus.index.contract import VectorIndex
-from elanus.index.kernels import initialize_thread, library
-from elanus.index.plan import VectorSearch, search_planned
+from elanus.index.exact_index import CompleteIndex
+from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.registry import build, file_version, lives_on_disk, load, resolve, validate_definition
-from elanus.index.sparse import packed_queries
+from elanus.index.scan.faiss_kernels import initialize_thread, library
 from elanus.model.channel import ORIGIN
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -34,10 +34,10 @@ from elanus.model.types import DataType, Metric
 from elanus.objects.checksums import map_verified, open_local, write_file
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
-from elanus.segment.files import SegmentData
-from elanus.segment.footprint import footprint
+from elanus.segment.formats.files import SegmentData
+from elanus.segment.formats.storage import SegmentPlace, open_segment, write_segment
+from elanus.segment.memory_estimate import footprint
 from elanus.segment.sealed import SealedSegment
-from elanus.segment.storage import SegmentPlace, open_segment, write_segment
 
 ROWS, DIMENSION, BITS, SPACE, ENTRIES = 30_000, 128, 4096, 5000, 60
 QUERIES = 400

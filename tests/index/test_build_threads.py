@@ -14,9 +14,10 @@ import numpy as np
 import pytest
 from threadpoolctl import threadpool_limits
 
-from elanus.index import kernels, registry
-from elanus.index.kernels import library
-from elanus.testing.conformance_index import IndexCase, index_cases
+from elanus.index import registry
+from elanus.index.scan import faiss_kernels
+from elanus.index.scan.faiss_kernels import library
+from elanus.testing.conformance.index import IndexCase, index_cases
 
 SHARE_MIN = 0.02
 """On a busy machine the other thread comes late to what is there to be done; alone it takes 0.1 to 0.5."""
@@ -41,19 +42,19 @@ def share_of_others(case: IndexCase, threads: int) -> float:
     return (all_s - own_s) / all_s
 
 
-@pytest.mark.parametrize("long_bytes", [0, kernels.LONG_BYTES])
+@pytest.mark.parametrize("long_bytes", [0, faiss_kernels.LONG_BYTES])
 def test_a_graph_is_filled_on_the_cores_of_the_caller_whatever_its_priority(
     monkeypatch: pytest.MonkeyPatch, long_bytes: int
 ) -> None:
     class Graph:
         def add(self, vectors: np.ndarray) -> None:
-            seen.append((len(vectors), kernels.thread_limit(), threading.get_ident() == caller))
+            seen.append((len(vectors), faiss_kernels.thread_limit(), threading.get_ident() == caller))
 
     seen: list[tuple[int, int, bool]] = []
     caller = threading.get_ident()
-    monkeypatch.setattr(kernels, "LONG_BYTES", long_bytes)
-    with kernels.threads_set(3):
-        kernels.fill_graph(Graph(), np.ones((5, 4), np.float32))
+    monkeypatch.setattr(faiss_kernels, "LONG_BYTES", long_bytes)
+    with faiss_kernels.threads_set(3):
+        faiss_kernels.fill_graph(Graph(), np.ones((5, 4), np.float32))
     assert seen == [(5, 3, long_bytes > 0)]
 
 
@@ -61,7 +62,7 @@ def test_faiss_can_be_kept_from_asking_for_signals() -> None:
     faiss = library()
     faiss.PythonInterruptCallback.reset()
     assert faiss.InterruptCallback.get_period_hint(1 << 40) == 1
-    kernels.ask_for_no_signals()
+    faiss_kernels.ask_for_no_signals()
     assert faiss.InterruptCallback.get_period_hint(1 << 40) > 1 << 20
 
 

@@ -10,7 +10,7 @@ import pytest
 from elanus.index import registry
 from elanus.model.types import DataType as FieldType
 from elanus.model.types import Metric
-from elanus.testing.conformance_index import (
+from elanus.testing.conformance.index import (
     CHECKS,
     IndexCase,
     check_correlated,

@@ -13,10 +13,10 @@ from elanus.index.errors import IndexParameterError
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType as FieldType
 from elanus.model.types import Metric
-from elanus.testing.conformance_index import IndexCase, check_index
-from filled import create, create_index, fill, normal_vectors
-from packages import example, install, on_path, python_path
-from servers import DrillServer
+from elanus.testing.conformance.index import IndexCase, check_index
+from tests.support.filled import create, create_index, fill, normal_vectors
+from tests.support.packages import example, install, on_path, python_path
+from tests.support.servers import DrillServer
 
 CASE = IndexCase("HYPERPLANES", Metric.COSINE, {"bits": "512"}, weak={"shortlist": 1}, strong={"shortlist": 50})
 BROKEN = """

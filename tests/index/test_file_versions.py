@@ -18,11 +18,11 @@ from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import DataType as FieldType
-from elanus.nodes.coordinator.maintenance import add_index, needs_index
-from elanus.segment.footprint import footprint
-from filled import create, create_index, fill, normal_vectors
-from packages import example, install, python_path
-from servers import DrillServer
+from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_index
+from elanus.segment.memory_estimate import footprint
+from tests.support.filled import create, create_index, fill, normal_vectors
+from tests.support.packages import example, install, python_path
+from tests.support.servers import DrillServer
 
 FIELD = FieldSchema(101, "v", FieldType.FLOAT_VECTOR, type_params={"dim": "8"})
 SCHEMA = CollectionSchema("c", (FieldSchema(100, "id", FieldType.INT64, is_primary=True), FIELD))

@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 import elanus
-from elanus.base.private_folder import private_folder
+from elanus.base.process.private_directory import private_folder
 
 SEARCH = """
 import sys
 {prepare}
 import pyarrow as pa, numpy as np
 from elanus.index import registry
-from elanus.base.kernel import is_compiled
-from elanus.index.sparse import packed_queries
+from elanus.base.jit import is_compiled
+from elanus.index.columns.sparse import packed_queries
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 def row(*pairs):
@@ -36,7 +36,7 @@ print(found.rows.tolist(), found.scores.tolist(), is_compiled())
 # The twin of this kernel answers with the opposite sign, to be told from it.
 KERNEL = """
 import numpy as np
-from elanus.base.kernel import kernel
+from elanus.base.jit import kernel
 
 def negative(values):
     return -float(values.sum())
@@ -50,7 +50,7 @@ def total(values):
 """
 CALL = """
 import sys, time, numpy as np
-from elanus.base.kernel import Announcement
+from elanus.base.jit import Announcement
 from summing import total
 told = []
 Announcement.tell = told.append
@@ -91,7 +91,7 @@ def test_without_numba_the_twins_answer() -> None:
 def test_a_search_is_answered_while_the_compiler_is_at_work(tmp_path: Path) -> None:
     """Here it never ends: whoever waits for it hangs."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
-    endless = "import threading; from elanus.base.kernel import Announcement\n"
+    endless = "import threading; from elanus.base.jit import Announcement\n"
     endless += "Announcement.tell = lambda name: threading.Event().wait()"
     found = answer(SEARCH.format(prepare=endless), {**os.environ, "XDG_CACHE_HOME": str(tmp_path)})
     assert found == "[[1, 0, -1]] [[3.0, 1.0, -inf]] True"

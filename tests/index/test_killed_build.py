@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from pymilvus import MilvusClient
 
-from filled import create, create_index, fill, normal_vectors
-from servers import DrillServer
+from tests.support.filled import create, create_index, fill, normal_vectors
+from tests.support.servers import DrillServer
 
 ROWS, DIMENSION = 20_000, 64
 SLOW_TO_BUILD: Mapping[str, Mapping[str, int]] = {

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from loaded_memory import KINDS
 from pymilvus import DataType, MilvusClient, MilvusException
 
 from elanus.base.limits import MIB
-from elanus.testing.conformance_index import index_cases
-from filled import create, create_index, fill, normal_vectors
-from servers import DrillServer
+from elanus.testing.conformance.index import index_cases
+from tests.index.loaded_memory import KINDS
+from tests.support.filled import create, create_index, fill, normal_vectors
+from tests.support.servers import DrillServer
 
 PROGRAM = Path(__file__).with_name("loaded_memory.py")
 FAST = ("IVF_FLAT",)

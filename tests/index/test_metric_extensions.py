@@ -11,18 +11,18 @@ from pymilvus import AnnSearchRequest, DataType, MilvusClient, WeightedRanker
 
 from elanus.base.errors import ElanusError
 from elanus.index import registry
-from elanus.index.compared import as_compared
+from elanus.index.columns.custom_metric import as_compared
 from elanus.index.errors import MetricError
-from elanus.index.plan import VectorSearch, search_planned
+from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.vectors import Vectors
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType as FieldType
 from elanus.model.types import Metric
-from elanus.testing.conformance_index import IndexCase, check_index
-from elanus.testing.conformance_metric import check_metric
-from filled import normal_vectors
-from packages import example, install, on_path, python_path
-from servers import DrillServer
+from elanus.testing.conformance.index import IndexCase, check_index
+from elanus.testing.conformance.metric import check_metric
+from tests.support.filled import normal_vectors
+from tests.support.packages import example, install, on_path, python_path
+from tests.support.servers import DrillServer
 
 OTHERS = """
 import numpy as np

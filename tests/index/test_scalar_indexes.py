@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError
 from elanus.expr import Lookup, ShredCache, evaluate, parse_filter
-from elanus.expr.geometry import Shapes, from_texts
-from elanus.expr.tree import ColumnCompare, RowLeaf
+from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
+from elanus.expr.operators.geometry import Shapes, from_texts
 from elanus.index.registry import build_scalar, load_scalar, resolve
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.scalars.documents import PATHS_MAX
-from elanus.index.scalars.grams import gram_lists
+from elanus.index.scalars.json_index import PATHS_MAX
+from elanus.index.scalars.ngram import gram_lists
 from elanus.model.columns import Column, Mask
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema, FieldSchema

@@ -10,9 +10,9 @@ import pytest
 
 from elanus.index import registry
 from elanus.model.types import DataType, Metric
-from elanus.testing.conformance_data import Data, assert_well_formed, data_of, recall_by_score, twin_best
-from elanus.testing.conformance_filtered import K
-from elanus.testing.conformance_index import IndexCase, file_of, index_cases
+from elanus.testing.conformance.datasets import Data, assert_well_formed, data_of, recall_by_score, twin_best
+from elanus.testing.conformance.filtered_search import K
+from elanus.testing.conformance.index import IndexCase, file_of, index_cases
 
 FOLDER = Path(__file__).parent / "stored"
 ROWS = 120

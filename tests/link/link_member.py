@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from elanus.base.real import real_doors
+from elanus.base.runtime.system import real_doors
 from elanus.link.transport import Link, StreamTransport
-from elanus.testing.conformance_transport import Desk, Postman
+from elanus.testing.conformance.transport import Desk, Postman
 
 
 async def main() -> None:

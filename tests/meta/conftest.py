@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from services import Service, start_etcd
+from tests.support.services import Service, start_etcd
 
 
 @pytest.fixture(scope="module")

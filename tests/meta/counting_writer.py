@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from elanus.base.real import real_doors
+from elanus.base.runtime.system import real_doors
 from elanus.meta.sqlite import open_sqlite
 from elanus.meta.store import Put
 

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from elanus.base.doors import Doors
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.meta.etcd import EtcdMetaStore, open_etcd
 from elanus.meta.etcd_client import Options
-from services import Service
+from tests.support.services import Service
 
 SECOND_S = 0.2
 """etcd's shortest lease is 2 s: ten seconds of the cases."""

@@ -7,12 +7,12 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from elanus.base.doors import Doors
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.memory import open_memory
 from elanus.meta.sqlite import open_sqlite
-from elanus.testing.conformance_meta import ManualClock
+from elanus.testing.conformance.meta import ManualClock
 
 
 @dataclasses.dataclass

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, FencedError, InvariantError
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.catalog import (
     ConflictError,
     alter_schema,
@@ -68,7 +68,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, Manifest
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.objects.memory import MemoryObjectStore
-from elanus.testing import clock
+from elanus.testing.fakes import virtual_time
 
 
 def schema(version: int = 0) -> CollectionSchema:
@@ -189,7 +189,7 @@ def test_a_collection_comes_and_changes_whole() -> None:
             await run(meta, create(Alias(database_id=1, name="a", collection_id=7)), [guard])
         assert await meta.snapshot("") == before
 
-    clock.run(scenario)
+    virtual_time.run(scenario)
 
 
 def test_terms_only_grow() -> None:
@@ -212,7 +212,7 @@ def test_terms_only_grow() -> None:
         with pytest.raises(FencedError):
             await run(meta, create(IdBound(value=1)), [owns(channel.owner)])
 
-    clock.run(scenario)
+    virtual_time.run(scenario)
 
 
 def test_bounds_and_removals() -> None:
@@ -233,7 +233,7 @@ def test_bounds_and_removals() -> None:
         with pytest.raises(ConflictError):
             await run(meta, remove(versions[0]))
 
-    clock.run(scenario)
+    virtual_time.run(scenario)
 
 
 def test_snapshot_holds_the_catalog_without_leased_keys() -> None:
@@ -255,4 +255,4 @@ def test_snapshot_holds_the_catalog_without_leased_keys() -> None:
         await meta.close()
         await other.close()
 
-    clock.run(scenario)
+    virtual_time.run(scenario)

@@ -11,7 +11,7 @@ import pytest
 
 from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.protobuf import integer
-from elanus.base.real import SystemClock, real_doors
+from elanus.base.runtime.system import SystemClock, real_doors
 from elanus.meta import etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_wire import LEASE_GRANT

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from etcd_worlds import Harness, etcdctl, fresh, play
 from hypothesis import given, settings
 
-from certificates import Authority
 from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
 from elanus.meta.etcd import EtcdMetaStore
 from elanus.meta.etcd_client import Options
 from elanus.meta.store import CompactedError, Delete, Put, absent
-from elanus.testing.cases import case_name, raises
-from elanus.testing.conformance_meta import CASES, Case, Step, check_history, histories, keys, put, take
-from services import Service, start_etcd
+from elanus.testing.conformance.cases import case_name, raises
+from elanus.testing.conformance.meta import CASES, Case, Step, check_history, histories, keys, put, take
+from tests.meta.etcd_worlds import Harness, etcdctl, fresh, play
+from tests.support.certificates import Authority
+from tests.support.services import Service, start_etcd
 
 pytestmark = pytest.mark.slow
 

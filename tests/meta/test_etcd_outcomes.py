@@ -7,16 +7,16 @@ import socket
 from pathlib import Path
 
 import pytest
-from etcd_worlds import Harness, fresh, play
 
 from elanus.base.errors import DiskFullError, OutcomeUnknownError, UnavailableError
 from elanus.base.limits import KIB
 from elanus.meta.etcd import EtcdMetaStore, open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.store import Delete, Put, absent, unchanged
-from elanus.testing.conformance_meta import keys, put
-from elanus.testing.outage import CALM, Front, Outage
-from services import Service, start_etcd, start_etcd_members
+from elanus.testing.conformance.meta import keys, put
+from elanus.testing.fault_proxy import CALM, Front, Outage
+from tests.meta.etcd_worlds import Harness, fresh, play
+from tests.support.services import Service, start_etcd, start_etcd_members
 
 pytestmark = pytest.mark.slow
 

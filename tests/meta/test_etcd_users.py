@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from etcd_worlds import Harness, etcdctl, play
 
 from elanus.base.errors import StorageError
 from elanus.meta.etcd_client import Options
-from elanus.testing.conformance_meta import keys, put
-from services import Service
+from elanus.testing.conformance.meta import keys, put
+from tests.meta.etcd_worlds import Harness, etcdctl, play
+from tests.support.services import Service
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 import pytest
 
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, FencedError, InvariantError, OutcomeUnknownError
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.meta.catalog import (
     ChannelRecords,
     ConflictError,

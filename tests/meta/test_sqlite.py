@@ -18,16 +18,16 @@ from typing import Any, TypeVar, cast
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from meta_worlds import Harness, play
 
-from elanus.base.compute import DISK_THREADS
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, OutcomeUnknownError, StorageError
-from elanus.base.real import RealDoors, real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import RealDoors, real_doors
+from elanus.base.runtime.thread_pools import DISK_THREADS
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
 from elanus.meta.state import State
 from elanus.meta.store import Delete, Item, Put, WatchBatch
+from tests.meta.meta_worlds import Harness, play
 
 T = TypeVar("T")
 WRITER = Path(__file__).with_name("counting_writer.py")

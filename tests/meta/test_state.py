@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from elanus.base.doors import Doors
 from elanus.base.limits import META_VALUE_BYTES_MAX
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.memory import open_memory
 from elanus.meta.state import HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, State
 from elanus.meta.store import CompactedError, Put
-from elanus.testing import clock
+from elanus.testing.fakes import virtual_time
 
 
 def change(state: State, key: str, value: bytes = b"") -> None:
@@ -58,4 +58,4 @@ def test_a_reader_that_falls_behind_is_told() -> None:
         assert (await later).events[0].key == "b"
         await store.close()
 
-    clock.run(scenario)
+    virtual_time.run(scenario)

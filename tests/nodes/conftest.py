@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from node_calls import run
 
-from elanus.testing.composition import Options, World
+from elanus.testing.harness.standalone import Options, World
+from tests.nodes.node_calls import run
 
 
 @pytest.fixture(params=["direct", "codec"])

@@ -23,7 +23,7 @@ from elanus.testing.client import (
     rows,
     sent,
 )
-from elanus.testing.composition import World, play
+from elanus.testing.harness.standalone import World, play
 from elanus.testing.invariants import check_all
 
 __all__ = [

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, StorageError
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.segment import FileRef
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.checksums import checksum, map_verified
 from elanus.objects.memory import MemoryObjectStore
-from elanus.testing import clock
-from elanus.testing.cases import case_name
-from elanus.testing.conformance_objects import CASES, Case
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.objects import CASES, Case
+from elanus.testing.fakes import virtual_time
 
 SMALL = CacheLimits(disk_bytes_max=3_000_000, memory_bytes_max=20_000, memory_object_bytes_max=6_000)
 NO_MEMORY = CacheLimits(disk_bytes_max=100_000, memory_bytes_max=0, memory_object_bytes_max=-1)
@@ -213,7 +213,7 @@ def test_on_a_disk_that_is_full_objects_are_served_without_copies() -> None:
         doors.files.capacity_bytes = 10  # type: ignore[attr-defined]
         assert await store.map("a") == b"x" * 9_000
 
-    clock.run(scenario)
+    virtual_time.run(scenario)
 
 
 def test_what_is_lent_stays_until_it_is_given_back(tmp_path: Path) -> None:

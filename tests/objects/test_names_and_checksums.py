@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.base.limits import KIB
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.channel import Position
 from elanus.model.segment import FileRef
 from elanus.objects import paths
@@ -18,7 +18,7 @@ from elanus.objects.checksums import checksum, map_verified, read_verified, writ
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectNotFoundError, check_key
-from elanus.testing import clock
+from elanus.testing.fakes import virtual_time
 
 NUMBERS = st.integers(0, 2**40)
 TOKENS = st.text("0123456789abcdef", min_size=16, max_size=16)
@@ -99,4 +99,4 @@ def test_damage_is_named(kind: str, size: int) -> None:
         with pytest.raises(ObjectNotFoundError, match="no/such"):
             await read_verified(doors, store, FileRef("no/such", 1, 1))
 
-    clock.run(scenario)
+    virtual_time.run(scenario)

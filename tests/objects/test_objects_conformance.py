@@ -16,18 +16,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.doors import Doors
 from elanus.base.errors import NoHardLinksError
-from elanus.base.files import PosixFiles
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import real_doors
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
-from elanus.testing import clock
-from elanus.testing.cases import case_name
-from elanus.testing.conformance_objects import CASES, Case, Step, check_history, contents, histories
-from elanus.testing.disk import ForgettingDisk
-from volumes import KINDS, mounted
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.objects import CASES, Case, Step, check_history, contents, histories
+from elanus.testing.fakes import virtual_time
+from elanus.testing.fakes.disk import ForgettingDisk
+from tests.support.volumes import KINDS, mounted
 
 
 class Stick(PosixFiles):
@@ -62,9 +62,9 @@ def play(kind: str, folder: Path, scenario: Callable[[ObjectStore], Awaitable[No
     if kind in ("posix", "stick"):
         asyncio.run(real())
     elif kind == "memory":
-        clock.run(memory)
+        virtual_time.run(memory)
     else:
-        clock.run(virtual, files=ForgettingDisk(hard_links=kind != "no hard links"))
+        virtual_time.run(virtual, files=ForgettingDisk(hard_links=kind != "no hard links"))
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
@@ -116,8 +116,8 @@ PUTS = """
 import asyncio, sys, time
 from dataclasses import replace
 from elanus.base.errors import NoHardLinksError
-from elanus.base.files import PosixFiles
-from elanus.base.real import real_doors
+from elanus.base.runtime.posix_files import PosixFiles
+from elanus.base.runtime.system import real_doors
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectExistsError
 

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.doors import Doors
 from elanus.base.errors import DiskFullError, ElanusError, StorageError
+from elanus.base.runtime.interfaces import Doors
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectExistsError
-from elanus.testing import clock
-from elanus.testing.conformance_objects import contents
-from elanus.testing.disk import ForgettingDisk, Point, PowerCut
+from elanus.testing.conformance.objects import contents
+from elanus.testing.fakes import virtual_time
+from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
 
 ROOT = "/volume/objects"
 PUTS = {"a/one": b"1" * 3000, "a/two.bin": b"2" * 10, "b/c/three": b"3" * 700, "four": b""}
@@ -33,7 +33,7 @@ async def put_all(doors: Doors, answered: dict[str, bytes]) -> None:
 def points_of(work: Callable[[Doors], Awaitable[None]]) -> int:
     """How many points the work passes on a healthy disk; without hard links there are more."""
     disk = ForgettingDisk(hard_links=False)
-    clock.run(work, files=disk)
+    virtual_time.run(work, files=disk)
     return disk.points
 
 
@@ -63,7 +63,7 @@ def test_power_cuts_lose_no_answered_put(at: int, seed: int, hard_links: bool) -
             return
 
     disk = ForgettingDisk(hook=cut, hard_links=hard_links)
-    clock.run(before, files=disk)
+    virtual_time.run(before, files=disk)
     found_disk = disk.crash(seed)
 
     async def after(doors: Doors) -> None:
@@ -75,9 +75,9 @@ def test_power_cuts_lose_no_answered_put(at: int, seed: int, hard_links: bool) -
             await store.put(key, data)
         assert await contents(store) == PUTS
 
-    clock.run(after, files=found_disk)
+    virtual_time.run(after, files=found_disk)
     again = found_disk.crash(seed)
-    clock.run(after, files=again)
+    virtual_time.run(after, files=again)
 
 
 @settings(max_examples=150, deadline=None)
@@ -112,13 +112,13 @@ def test_failures_are_told_and_end_writing(at: int, seed: int, full: bool, hard_
                 assert answered.items() <= (await contents(store)).items()
 
     disk = ForgettingDisk(hook=fail, hard_links=hard_links)
-    clock.run(before, files=disk)
+    virtual_time.run(before, files=disk)
 
     async def after(doors: Doors) -> None:
         found = await contents(await open_posix(doors, ROOT))
         assert answered.items() <= found.items() <= PUTS.items()
 
-    clock.run(after, files=disk.crash(seed))
+    virtual_time.run(after, files=disk.crash(seed))
 
 
 def test_folders_are_made_durable_by_each_process() -> None:
@@ -139,7 +139,7 @@ def test_folders_are_made_durable_by_each_process() -> None:
             assert again[count:] == [f"{ROOT}/a/b/c"]
 
     seen: list[Point] = []
-    clock.run(scenario, files=ForgettingDisk(hook=seen.append))
+    virtual_time.run(scenario, files=ForgettingDisk(hook=seen.append))
 
 
 def test_a_full_disk_takes_smaller_objects() -> None:
@@ -153,7 +153,7 @@ def test_a_full_disk_takes_smaller_objects() -> None:
         await store.put("b", bytes(6000))
         assert sorted(await contents(store)) == ["b", "c"]
 
-    clock.run(scenario, files=ForgettingDisk(capacity_bytes=10_000))
+    virtual_time.run(scenario, files=ForgettingDisk(capacity_bytes=10_000))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -176,8 +176,8 @@ def test_an_equal_put_answers_for_itself(seed: int) -> None:
     disk = ForgettingDisk()
     disks: list[ForgettingDisk] = []
     with suppress(PowerCut):
-        clock.run(race, seed, files=disk)
-    clock.run(look, files=disks[0])
+        virtual_time.run(race, seed, files=disk)
+    virtual_time.run(look, files=disks[0])
 
 
 def test_after_a_failed_sync_nothing_is_put_and_the_owner_hears_once() -> None:
@@ -203,4 +203,4 @@ def test_after_a_failed_sync_nothing_is_put_and_the_owner_hears_once() -> None:
         assert await store.get("a") == b"1"
         assert len(told) == 1
 
-    clock.run(scenario, files=ForgettingDisk(hook=hook))
+    virtual_time.run(scenario, files=ForgettingDisk(hook=hook))

@@ -13,22 +13,21 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.app.stores import StoreUrlError, open_objects, remote_location
-from elanus.base.doors import Doors
+from elanus.app.config.store_urls import StoreUrlError, open_objects, remote_location
 from elanus.base.errors import StorageError
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.columns import Column
 from elanus.model.reads import Found
-from elanus.nodes.codec import encode
-from elanus.nodes.spill import Spills, collect_expired
+from elanus.nodes.protocols.codec import encode
+from elanus.nodes.protocols.spill import Spills, collect_expired
 from elanus.objects import paths
+from elanus.objects.conditional_put_check import UnsafeStoreError, probe
 from elanus.objects.memory import MemoryObjectStore
-from elanus.objects.probe import UnsafeStoreError, probe
 from elanus.objects.remote import Location, StorePatience, open_remote
 from elanus.objects.store import Content, ObjectExistsError, ObjectStore
-from elanus.testing import clock
-from elanus.testing.cases import case_name
-from elanus.testing.conformance_objects import (
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.objects import (
     CASES,
     Case,
     Step,
@@ -36,7 +35,17 @@ from elanus.testing.conformance_objects import (
     check_history,
     histories,
 )
-from services import BUCKET, Radosgw, Service, azure_environment, s3_environment, start_azurite, start_minio, start_moto
+from elanus.testing.fakes import virtual_time
+from tests.support.services import (
+    BUCKET,
+    Radosgw,
+    Service,
+    azure_environment,
+    s3_environment,
+    start_azurite,
+    start_minio,
+    start_moto,
+)
 
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
@@ -191,7 +200,7 @@ def test_a_store_whose_names_are_taken_twice_is_refused(kind: type[ObjectStore])
         with pytest.raises(UnsafeStoreError):
             await probe(kind(), "probe/x")
 
-    clock.run(scenario)
+    virtual_time.run(scenario)
 
 
 def test_results_are_spilled_to_it_and_expire(url: str) -> None:

@@ -8,19 +8,19 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 
 import pytest
-from slow_s3 import SlowS3, slow_s3
 
-from elanus.base.doors import Doors
 from elanus.base.errors import StorageError
 from elanus.base.limits import KIB, MIB
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.channel import ORIGIN
-from elanus.objects import parts, paths, remote
+from elanus.objects import multipart, paths, remote
 from elanus.objects.remote import RemoteObjectStore, StorePatience, open_remote
 from elanus.objects.store import ObjectExistsError
-from elanus.testing.cases import case_name
-from elanus.testing.conformance_objects import CASES, Case
-from elanus.wal.objects import ObjectLog
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.objects import CASES, Case
+from elanus.wal.object_store.log import ObjectLog
+from tests.objects.slow_s3 import SlowS3, slow_s3
 
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
@@ -141,7 +141,7 @@ def test_an_object_that_is_replaced_while_it_is_read_is_never_mixed(server: Slow
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is large is small here."""
     monkeypatch.setattr(remote, "PARTS_FROM_BYTES", MIB)
-    monkeypatch.setattr(parts, "PART_BYTES", 256 * KIB)
+    monkeypatch.setattr(multipart, "PART_BYTES", 256 * KIB)
 
 
 @pytest.mark.usefixtures("small_parts")

@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient
-from reads_twin import ROW_COUNT, Rows, made_rows
 
-from servers import DrillServer
+from tests.reads.reference import ROW_COUNT, Rows, made_rows
+from tests.support.servers import DrillServer
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from elanus.functions.rankers import AVERAGE, MAX, SUM
 from elanus.model.columns import Column
 from elanus.model.reads import Hits
-from elanus.search.collapse import Collapse, collapsed
+from elanus.search.grouping.collapse import Collapse, collapsed
 
 Found = list[tuple[int, int, int]]
 """Row, element and score of each hit of a query."""

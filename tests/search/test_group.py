@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,26 +12,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from drawn import choices
-from elanus.base.doors import Doors
 from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.reads import Boost, Boosting, Grouping, Hits, ShardRead, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.proxy.reads.reduce import page_of
-from elanus.search import grouped
 from elanus.search.execute import Execution
-from elanus.search.group import group_codes, merge_searched
-from elanus.segment.files import SegmentData
+from elanus.search.grouping import segment_search
+from elanus.search.grouping.reduce import group_codes, merge_searched
+from elanus.segment.formats.files import SegmentData
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
-from elanus.testing.clock import run
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "segment"))
-from segment_worlds import sealed_of
+from elanus.testing.fakes.virtual_time import run
+from tests.segment.segment_worlds import sealed_of
+from tests.support.seeded_random import choices
 
 KEY, VECTOR, NUMBER, TRUTH, NAME, JSON = range(100, 106)
 FIELDS = (
@@ -207,9 +203,9 @@ def test_groups_that_are_known_are_left_out(data: Any, kind: str, k: int, size: 
     expected = [expected_groups(rows, query, kind)[:k] for query in queries]
     kept = sealed(rows)  # It knows its groups when it is asked again.
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(grouped, "FIRST_K_MIN", 1)
-        patch.setattr(grouped, "FIRST_ROWS_PER_HIT", 0)
-        patch.setattr(grouped, "SHARES_MAX", 16 if apart else 0)
+        patch.setattr(segment_search, "FIRST_K_MIN", 1)
+        patch.setattr(segment_search, "FIRST_ROWS_PER_HIT", 0)
+        patch.setattr(segment_search, "SHARES_MAX", 16 if apart else 0)
         for segment in (segment_of(rows), kept, kept):
             found = search([segment], asked(grouping, k, queries)).keys.values.tolist()
             assert found == [key for groups in expected for _, best in groups for _, key in best[:size]]
@@ -266,7 +262,7 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
 
 def test_looks_on_until_there_are_enough(monkeypatch: pytest.MonkeyPatch) -> None:
     """A far group behind thousands of near rows of one; with a first look at a single row."""
-    monkeypatch.setattr(grouped, "FIRST_K_MIN", 1)
+    monkeypatch.setattr(segment_search, "FIRST_K_MIN", 1)
     base = {"truth": True, "name": "a", "json": {}}
     rows = [{**base, "key": key, "at": key / 1000, "number": 1} for key in range(3000)]
     rows += [{**base, "key": 5000 + far, "at": 50.0 + far, "number": 2} for far in range(3)]
@@ -283,7 +279,7 @@ def test_blocks_of_queries_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> 
     rows = [{**base, "key": key, "at": float(key), "number": key // 30} for key in range(300)]
     queries = [3.0, 290.0, 150.0, 31.0, 7.0]
     whole = search([segment_of(rows)], asked(GROUPINGS["number"], 6, queries))
-    monkeypatch.setattr(grouped, "ENTRIES_MAX", 150)
+    monkeypatch.setattr(segment_search, "ENTRIES_MAX", 150)
     blocks = search([segment_of(rows)], asked(GROUPINGS["number"], 6, queries))
     assert blocks.keys.values.tolist() == whole.keys.values.tolist()
     assert blocks.counts.tolist() == whole.counts.tolist() == [6] * 5
@@ -322,7 +318,7 @@ def test_segments_merge_to_the_best_groups(data: Any, kind: str, k: int, size: i
 
 def test_strict_cast_refuses_other_types(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where they are found, though the groups of all rows are known."""
-    monkeypatch.setattr(grouped, "FIRST_K_MIN", 1)
+    monkeypatch.setattr(segment_search, "FIRST_K_MIN", 1)
     base = {"truth": True, "name": "a", "number": 1}
     rows = [{**base, "key": key, "at": float(key), "json": {"k": key // 4}} for key in range(100)]
     rows.append({**base, "key": 100, "at": 900.0, "json": {"k": "x"}})

@@ -12,16 +12,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from drawn import choices
 from elanus.base.limits import QUERY_GROUP_COUNT_MAX
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
 from elanus.model.reads import Aggregate, Aggregation, Found, OrderKey, ShardRead
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.search.aggregate import finished, merged_groups, no_groups, partial_groups
-from elanus.search.found import merged
-from elanus.search.order import ordered_rows
+from elanus.search.merging.aggregate import finished, merged_groups, no_groups, partial_groups
+from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.query_results import merged
+from tests.support.seeded_random import choices
 
 SCHEMA = CollectionSchema(
     "rows",

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sys
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -13,26 +11,25 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.doors import Doors
-from elanus.index.bm25 import K1, MEAN_LENGTH, B
+from elanus.base.runtime.interfaces import Doors
+from elanus.index.columns.sparse import SparseVectors, packed_queries
 from elanus.index.compiled.postings import best_rows
-from elanus.index.sparse import SparseVectors, packed_queries
-from elanus.index.sparse_interim import build_postings
-from elanus.index.term_statistics import term_statistics
+from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B
+from elanus.index.inverted_index.sparse_interim import build_postings
+from elanus.index.inverted_index.term_statistics import term_statistics
 from elanus.model.columns import Batch, Column
 from elanus.model.reads import Found, Hits, ShardRead, TermQuestion, VectorQuery
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType, Metric
-from elanus.search import execute, terms
+from elanus.search import execute
 from elanus.search.execute import Execution
-from elanus.segment.files import SegmentData
-from elanus.segment.opened import HeldFile
+from elanus.search.fulltext import bm25_stats
+from elanus.segment.formats.files import SegmentData
+from elanus.segment.formats.open_files import HeldFile
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import SealedSegment
-from elanus.testing.clock import run
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "segment"))
-from segment_worlds import sealed_of
+from elanus.testing.fakes.virtual_time import run
+from tests.segment.segment_worlds import sealed_of
 
 KEY, TERMS, VALUE = 100, 101, 102
 SCHEMA = CollectionSchema(
@@ -125,7 +122,7 @@ def test_terms_are_counted_in_all_segments(monkeypatch: pytest.MonkeyPatch, at_o
     asked = TermQuestion(TERMS, np.array([0, 1, 7, 30, WORDS + 1], np.uint32))
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, terms=asked, at_timestamp=9)
     if not at_once:
-        monkeypatch.setattr(terms, "INLINE_US_MAX", 0.0)
+        monkeypatch.setattr(bm25_stats, "INLINE_US_MAX", 0.0)
 
     async def main(doors: Doors) -> Found:
         execution = Execution(doors.compute, doors.random, 2)

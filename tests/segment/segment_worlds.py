@@ -13,8 +13,8 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, SegmentEntry
 from elanus.model.types import DataType
 from elanus.segment.deletes import Deletes
-from elanus.segment.files import ScalarFile, SegmentData, encode_segment, open_vectors
-from elanus.segment.opened import HeldFile, VectorFile
+from elanus.segment.formats.files import ScalarFile, SegmentData, encode_segment, open_vectors
+from elanus.segment.formats.open_files import HeldFile, VectorFile
 from elanus.segment.sealed import SealedSegment
 
 VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "2"})

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 import pytest
-from segment_worlds import sealed_of
 
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
@@ -13,6 +12,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.merge import sealed_rows
+from tests.segment.segment_worlds import sealed_of
 
 BITS = FieldSchema(101, "bits", DataType.BINARY_VECTOR, type_params={"dim": "8"})
 SCHEMA = CollectionSchema("c", (FieldSchema(100, "id", DataType.INT64, is_primary=True), BITS))

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.segment.eviction import IDLE_S, Usage, next_to_leave
+from elanus.segment.cache.eviction import IDLE_S, Usage, next_to_leave
 
 
 @dataclass(eq=False)

@@ -7,19 +7,19 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from segment_worlds import deletes_of, keys_of, position
 
-from elanus.index.coarse import CoarseCodes
 from elanus.index.contract import RowMask
-from elanus.index.interim import InterimIndex, build_head, is_worth_a_head
-from elanus.index.plan import VectorSearch, search_planned
+from elanus.index.planner import VectorSearch, search_planned
+from elanus.index.scan.interim import InterimIndex, build_head, is_worth_a_head
+from elanus.index.scan.two_bit import CoarseCodes
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, Metric
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import Visibility
-from elanus.testing.conformance_data import assert_well_formed, recall_by_score, twin_best, twin_scores
+from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, twin_best, twin_scores
+from tests.segment.segment_worlds import deletes_of, keys_of, position
 
 DIMENSION = 32
 K = 10

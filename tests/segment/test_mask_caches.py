@@ -10,16 +10,16 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from segment_worlds import Twin, TwinDelete, TwinRow, batch_of, deletes_of, position, schema_of, sealed_of
 
-from drawn import short_lists
 from elanus.expr import evaluate, parse_filter
 from elanus.search.masks import CACHE_ENTRIES_MAX, MaskCache, Masking, matching_rows, row_mask
 from elanus.segment.growing import PREFIX_MASKS_MAX, GrowingSegment, PrefixMasks
 from elanus.segment.merge import sealed_rows
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
-from elanus.testing.clock import SeededRandom
+from elanus.testing.fakes.virtual_time import SeededRandom
+from tests.segment.segment_worlds import Twin, TwinDelete, TwinRow, batch_of, deletes_of, position, schema_of, sealed_of
+from tests.support.seeded_random import short_lists
 
 PLAIN = schema_of(strings=False)
 MATCHED = msgspec.structs.replace(PLAIN.fields[-1], type_params={"enable_analyzer": "true", "enable_match": "true"})

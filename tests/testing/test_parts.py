@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from elanus.base.doors import Doors
+from elanus.base.runtime.interfaces import Doors
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
@@ -12,7 +12,7 @@ from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import Execution
 from elanus.testing.client import Client, row
-from elanus.testing.composition import Options, Parts, World, play
+from elanus.testing.harness.standalone import Options, Parts, World, play
 from elanus.testing.sim.plan import plan_standalone
 from elanus.testing.sim.run import make_standalone
 from elanus.testing.sim.run import play as play_plan

@@ -11,25 +11,25 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from drawn import short_lists
-from elanus.base.kernel import is_compiled
+from elanus.base.jit import is_compiled
 from elanus.expr import FilterError, evaluate, parse_filter
-from elanus.expr.tree import IsNull, MatchText, Operand, OperandKind
+from elanus.expr.binding.bound_tree import IsNull, MatchText, Operand, OperandKind
 from elanus.index.registry import build_scalar, load_scalar
-from elanus.index.scalars import texts as word_indexing
+from elanus.index.scalars import text_index as word_indexing
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.scalars.texts import WORDS, word_indexes
+from elanus.index.scalars.text_index import WORDS, word_indexes
 from elanus.model.columns import Column, from_arrow
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.text import kept
+from elanus.text import token_cache
 from elanus.text.analyzer import make_analyzer
 from elanus.text.compiled.phrases import Asked, Stands, texts_with_phrase
 from elanus.text.fields import check_text_fields, field_analyzer
-from elanus.text.kept import KeptTexts
 from elanus.text.matching import TextTest, phrase, some_words
-from elanus.text.occurrences import Occurrences
+from elanus.text.positions import Occurrences
+from elanus.text.token_cache import KeptTexts
+from tests.support.seeded_random import short_lists
 
 ANALYZER = make_analyzer({"type": "standard", "stop_words": ["x"]})
 MATCHED = FieldSchema(
@@ -98,8 +98,8 @@ def test_words_and_phrases_are_their_dumb_twins(texts: list[str], wanted: str, n
         (some_words(ANALYZER, wanted, number), [has_words(text, wanted, number) for text in texts]),
         (phrase(ANALYZER, wanted, number), [has_phrase(text, wanted, number) for text in texts]),
     ]
-    rows_max, spans_max = kept.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX
-    kept.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX = 4, 3
+    rows_max, spans_max = token_cache.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX
+    token_cache.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX = 4, 3
     try:
         index = index_of(column)
         for test, expected in tests:
@@ -114,7 +114,7 @@ def test_words_and_phrases_are_their_dumb_twins(texts: list[str], wanted: str, n
                 found = grown.passing(test, Column(column[:count]), ANALYZER, count // 2)
                 assert found.tolist() == expected[count // 2 : count]
     finally:
-        kept.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX = rows_max, spans_max
+        token_cache.PIECE_ROWS_MAX, word_indexing.SPANS_KEPT_MAX = rows_max, spans_max
 
 
 def schema_of(**params: str) -> CollectionSchema:

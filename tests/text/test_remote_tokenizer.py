@@ -14,8 +14,8 @@ from elanus.model.types import DataType
 from elanus.text.analyzer import make_analyzer
 from elanus.text.errors import AnalyzerError
 from elanus.text.fields import check_text_fields
-from elanus.text.remote import CALLS_MAX, Callees
-from tokenizer_server import TokenizerServer, tokenizing
+from elanus.text.grpc_tokenizer import CALLS_MAX, Callees
+from tests.support.tokenizer_server import TokenizerServer, tokenizing
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from pymilvus import MilvusClient
 
-from servers import DrillServer
+from tests.support.servers import DrillServer
 
 
 @pytest.fixture(scope="session")

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from elanus.base.doors import Doors
+from elanus.base.runtime.interfaces import Doors
 from elanus.objects.store import ObjectStore
-from elanus.testing.disk import ForgettingDisk
-from elanus.testing.hostile_broker import HostileBroker, StoredTopics, Trouble
-from elanus.wal.broker import BrokerLog
-from elanus.wal.file import FileLog
+from elanus.testing.fakes.disk import ForgettingDisk
+from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
+from elanus.wal.local.log import FileLog
 from elanus.wal.memory import MemoryLog
-from elanus.wal.objects import ObjectLog
-from elanus.wal.topic import Broker
+from elanus.wal.mq.client import Broker
+from elanus.wal.mq.log import BrokerLog
+from elanus.wal.object_store.log import ObjectLog
 
 
 class MemoryHarness:

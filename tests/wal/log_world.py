@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from elanus.base.doors import Doors, Job
 from elanus.base.errors import CorruptedError, ElanusError, FencedError, StorageError
+from elanus.base.runtime.interfaces import Doors, Job
 from elanus.model.channel import ORIGIN, Position
-from elanus.testing.clock import run
-from elanus.testing.conformance_log import PCHANNEL, everything
+from elanus.testing.conformance.wal import PCHANNEL, everything
+from elanus.testing.fakes.virtual_time import run
 from elanus.wal.log import LogWriter, SharedLog, TruncatedError
 
 Connect: TypeAlias = Callable[[Doors], SharedLog]

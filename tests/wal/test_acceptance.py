@@ -8,9 +8,9 @@ import pytest
 
 from elanus.base.errors import CorruptedError
 from elanus.model.channel import Position
-from elanus.wal.acceptance import CUT, WHOLE, Claim, Kind, Standing, accept
 from elanus.wal.log import FormatError
-from elanus.wal.messages import HEADER_BYTES, decode_entry, decode_message, encode_entry, encode_note
+from elanus.wal.mq.fencing import CUT, WHOLE, Claim, Kind, Standing, accept
+from elanus.wal.mq.format import HEADER_BYTES, decode_entry, decode_message, encode_entry, encode_note
 
 
 def counted(claims: list[Claim], standing: Standing = WHOLE) -> list[int]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from log_world import Connect, goes_wrong, play
 
-from broken_acceptance import any_number, any_open, belief, rule
-from elanus.base.doors import Doors
-from elanus.testing.hostile_broker import HostileBroker, StoredTopics, Trouble
-from elanus.wal.acceptance import Claim, Standing
-from elanus.wal.broker import BrokerLog
+from elanus.base.runtime.interfaces import Doors
+from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
+from elanus.wal.mq.fencing import Claim, Standing
+from elanus.wal.mq.log import BrokerLog
+from tests.support.broken_acceptance import any_number, any_open, belief, rule
+from tests.wal.log_world import Connect, goes_wrong, play
 
 MESSAGE_BYTES_MAX = 120
 """So little that a batch takes a few messages."""

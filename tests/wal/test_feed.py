@@ -8,18 +8,19 @@ from typing import Any
 import hypothesis.strategies as st
 import pytest
 from hypothesis import given
-from log_harness import FileHarness
 
-from elanus.base.doors import Doors
 from elanus.base.errors import DiskFullError, ElanusError, FencedError
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.channel import ORIGIN, Position
-from elanus.testing.cases import case_name, raises
-from elanus.testing.clock import run
-from elanus.testing.conformance_log import CASES, PCHANNEL, Case, confirmed, entries, everything
-from elanus.testing.disk import ForgettingDisk, Point
-from elanus.wal import feed, tail
-from elanus.wal.feed import FedLog, StoredRecord
+from elanus.testing.conformance.cases import case_name, raises
+from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, confirmed, entries, everything
+from elanus.testing.fakes.disk import ForgettingDisk, Point
+from elanus.testing.fakes.virtual_time import run
+from elanus.wal import worker_feed
+from elanus.wal.local import writer as tail
 from elanus.wal.log import TruncatedError
+from elanus.wal.worker_feed import FedLog, StoredRecord
+from tests.wal.log_harness import FileHarness
 
 
 class FedHarness(FileHarness):
@@ -79,8 +80,8 @@ def test_followers_of_every_speed_miss_nothing(
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(tail, "APART_BYTES_MIN", apart)
-        patch.setattr(feed, "KEPT_BYTES_MAX", kept)
-        patch.setattr(feed, "PIECE_BYTES_MAX", kept)
+        patch.setattr(worker_feed, "KEPT_BYTES_MAX", kept)
+        patch.setattr(worker_feed, "PIECE_BYTES_MAX", kept)
         run(main)
     assert all(found == expected for found in seen.values())
 

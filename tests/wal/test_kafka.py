@@ -8,20 +8,20 @@ import socket
 from collections.abc import Awaitable, Callable
 
 import pytest
-from log_harness import BrokerHarness
-from log_world import live
 
-from elanus.base.doors import Doors
 from elanus.base.errors import StorageError
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.channel import ORIGIN
-from elanus.testing import conformance_follower
-from elanus.testing.cases import case_name
-from elanus.testing.conformance_log import CASES, PCHANNEL, Case, confirmed, entries, everything
-from elanus.wal.broker import BrokerLog
-from elanus.wal.kafka import KafkaBroker
-from elanus.wal.kafka_settings import KafkaLocation
-from elanus.wal.topic import UnsafeTopicError
+from elanus.testing.conformance import wal_follower
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, confirmed, entries, everything
+from elanus.wal.mq.client import UnsafeTopicError
+from elanus.wal.mq.kafka import KafkaBroker
+from elanus.wal.mq.kafka_settings import KafkaLocation
+from elanus.wal.mq.log import BrokerLog
+from tests.wal.log_harness import BrokerHarness
+from tests.wal.log_world import live
 
 pytestmark = pytest.mark.broker("ELANUS_KAFKA")
 SERVERS = os.environ.get("ELANUS_KAFKA", "")
@@ -42,7 +42,7 @@ def on_kafka(story: Callable[[Doors, Callable[[], KafkaBroker]], Awaitable[None]
     assert not failures
 
 
-@pytest.mark.parametrize("case", [*CASES, *conformance_follower.CASES], ids=case_name)
+@pytest.mark.parametrize("case", [*CASES, *wal_follower.CASES], ids=case_name)
 def test_the_log_suite(case: Case) -> None:
     async def story(doors: Doors, connect: Callable[[], KafkaBroker]) -> None:
         await case(BrokerHarness(doors, connect))

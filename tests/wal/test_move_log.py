@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from pymilvus import MilvusClient
 
-from filled import create, stored_words, worded_rows
-from servers import cluster, elanus
-from services import start_etcd
+from tests.support.filled import create, stored_words, worded_rows
+from tests.support.servers import cluster, elanus
+from tests.support.services import start_etcd
 
 pytestmark = pytest.mark.broker("ELANUS_KAFKA")
 SERVERS = os.environ.get("ELANUS_KAFKA", "")

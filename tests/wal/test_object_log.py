@@ -6,21 +6,21 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
-from log_world import Connect, goes_wrong, play
 
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, FencedError, OutcomeUnknownError, StorageError
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore
-from elanus.testing.cases import raises
-from elanus.testing.clock import run
-from elanus.testing.conformance_log import PCHANNEL, confirmed, entries, everything
-from elanus.testing.faulty_store import FaultyObjectStore
+from elanus.testing.conformance.cases import raises
+from elanus.testing.conformance.wal import PCHANNEL, confirmed, entries, everything
+from elanus.testing.fakes.faulty_store import FaultyObjectStore
+from elanus.testing.fakes.virtual_time import run
+from elanus.wal.append.pipelined import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX
 from elanus.wal.log import LogWriter, TruncatedError
-from elanus.wal.objects import ObjectLog, deletable
-from elanus.wal.slots import Key
-from elanus.wal.window import SLOT_STRIDE, SLOTS_IN_FLIGHT_MAX
+from elanus.wal.object_store.format import Key
+from elanus.wal.object_store.log import ObjectLog, deletable
+from tests.wal.log_world import Connect, goes_wrong, play
 
 
 def faulty(trouble: float) -> Connect:

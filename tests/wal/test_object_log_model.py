@@ -6,7 +6,7 @@ from dataclasses import fields
 
 import pytest
 
-from models import load
+from tests.support.models import load
 
 model = load("object_log")
 

@@ -9,20 +9,20 @@ import urllib.request
 from collections.abc import Awaitable, Callable
 
 import pytest
-from log_harness import BrokerHarness
 
-from elanus.base.doors import Doors
 from elanus.base.errors import OutcomeUnknownError, StorageError
-from elanus.base.real import real_doors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import real_doors
 from elanus.model.channel import ORIGIN, Position
-from elanus.testing import conformance_follower
-from elanus.testing.cases import case_name
-from elanus.testing.conformance_log import CASES, PCHANNEL, Case, Entry, confirmed, entries, everything
+from elanus.testing.conformance import wal_follower
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, Entry, confirmed, entries, everything
 from elanus.wal.log import TruncatedError
-from elanus.wal.pulsar import MESSAGE_BYTES_MAX, MESSAGES_READ_MAX, PulsarBroker
-from elanus.wal.pulsar_admin import SUBSCRIPTION
-from elanus.wal.pulsar_settings import PulsarLocation
-from elanus.wal.topic import UnsafeTopicError
+from elanus.wal.mq.client import UnsafeTopicError
+from elanus.wal.mq.pulsar import MESSAGE_BYTES_MAX, MESSAGES_READ_MAX, PulsarBroker
+from elanus.wal.mq.pulsar_admin import SUBSCRIPTION
+from elanus.wal.mq.pulsar_settings import PulsarLocation
+from tests.wal.log_harness import BrokerHarness
 
 ADDRESSES = os.environ.get("ELANUS_PULSAR", "").split()
 
@@ -65,7 +65,7 @@ def on_pulsar(test: Callable[[PulsarHarness], Awaitable[None]]) -> None:
     assert not failures
 
 
-@pytest.mark.parametrize("case", [*CASES, *conformance_follower.CASES], ids=case_name)
+@pytest.mark.parametrize("case", [*CASES, *wal_follower.CASES], ids=case_name)
 def test_the_log_suite(case: Case) -> None:
     on_pulsar(case)
 

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from elanus.wal.pulsar_settings import PulsarLocation, client_properties, forgets, pulsar_location
+from elanus.wal.mq.pulsar_settings import PulsarLocation, client_properties, forgets, pulsar_location
 
 URL = "pulsar+ssl://one:6651,two:6651/acme/search/prod"
 FILE = """

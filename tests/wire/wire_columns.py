@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.wire.messages import messages
+from elanus.wire.proto.messages import messages
 
 ELEMENTS = (
     *(DataType.BOOL, DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64),

@@ -28,7 +28,7 @@ from elanus.model.resource_groups import ReplicaReply, ShardReplica
 from elanus.model.schema import DEFAULT_PARTITION, CollectionSchema, FieldSchema
 from elanus.model.timestamp import compose
 from elanus.model.types import CompactionStatus, DataType, IndexStatus, LoadStatus, SegmentStatus
-from elanus.nodes.contracts import Restriction
+from elanus.nodes.protocols.contracts import Restriction
 from elanus.quotas.rates import Quota
 from elanus.quotas.storage import StoredSize
 

@@ -8,12 +8,11 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from wire_memory_frontend import MemoryFrontend
-
-from elanus.base.real import real_doors
-from elanus.wire.certificates import Certificates
-from elanus.wire.grpc_server import GrpcServer
-from elanus.wire.http_server import HttpServer
+from elanus.base.runtime.system import real_doors
+from elanus.wire.serving.certificates import Certificates
+from elanus.wire.serving.grpc_server import GrpcServer
+from elanus.wire.serving.http_server import HttpServer
+from tests.wire.wire_memory_frontend import MemoryFrontend
 
 SERVERS = {"http": HttpServer, "grpc": GrpcServer}
 

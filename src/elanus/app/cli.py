@@ -14,11 +14,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import elanus
-from elanus.app import backup_commands, cluster_commands, flags, move_commands, settings, table_commands
-from elanus.app.access import lets_everybody_in
-from elanus.app.demo import demonstrate
-from elanus.app.processes import serve_together
-from elanus.app.serve import (
+from elanus.app.commands import backup_args, cluster_args, flags, migrate_args, table_args
+from elanus.app.commands.demo import demonstrate
+from elanus.app.config import settings
+from elanus.app.config.settings import Settings
+from elanus.app.prefork.launch import serve_together
+from elanus.app.server.access import lets_everybody_in
+from elanus.app.server.serve import (
     COMPLAINT,
     EXIT_FAILED,
     Companion,
@@ -29,8 +31,7 @@ from elanus.app.serve import (
     run_and_leave,
     warn_of_open_port,
 )
-from elanus.app.settings import Settings
-from elanus.app.standalone import Standalone
+from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError
 from elanus.base.loopback import keep_direct
 
@@ -86,10 +87,10 @@ def parser() -> argparse.ArgumentParser:
     top.add_argument("--version", action="version", version=version, help="show the version and leave")
     commands = top.add_subparsers(metavar="COMMAND", required=True)
     _add_serve(commands.add_parser("serve", help="run the whole database", description=SERVE))
-    cluster_commands.add(commands)
-    move_commands.add(commands)
-    backup_commands.add(commands)
-    table_commands.add(commands)
+    cluster_args.add(commands)
+    migrate_args.add(commands)
+    backup_args.add(commands)
+    table_args.add(commands)
     _add_demo(commands.add_parser("demo", help="start a server and search real data by meaning", description=DEMO))
     _add_settings(commands.add_parser("settings", help="list every setting", description=LIST))
     return top

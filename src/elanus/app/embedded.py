@@ -34,7 +34,7 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from elanus.app.folders import check_folder
+from elanus.app.server.data_directory import check_folder
 from elanus.base.errors import ElanusError, InUseError, OutcomeUnknownError, StorageError, UnavailableError
 
 # --- what client and helper agree on --------------------------------------------------------------------------------
@@ -67,7 +67,8 @@ REPEATABLE = frozenset(
 # Detached from the client: a grandchild in a session of its own, so that nobody has to reap it and no Ctrl-C meant for
 # the client reaches it.
 LAUNCH = (
-    "import os, sys; os.fork() and os._exit(0); os.setsid(); from elanus.app.helper import main; main(*sys.argv[1:])"
+    "import os, sys; os.fork() and os._exit(0); os.setsid(); "
+    "from elanus.app.server.embedded_server import main; main(*sys.argv[1:])"
 )
 
 

@@ -24,9 +24,9 @@ from elanus.model.elements import FLOAT_BYTES, given_vectors
 from elanus.model.requests import IncomingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.forms import DEFAULT_TIMEZONE, stored_times
-from elanus.rows.tables import SPARSE_TYPE
-from elanus.rows.written import SPARSE_ENTRY
+from elanus.rows.from_arrow import SPARSE_TYPE
+from elanus.rows.from_json import SPARSE_ENTRY
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_times
 
 
 def arrow_schema(fields: Sequence[FieldSchema]) -> pa.Schema:

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from elanus.base.errors import ElanusError
+from elanus.exchange.client import MilvusServer
 from elanus.exchange.reading import read
-from elanus.exchange.server import MilvusServer
 from elanus.exchange.writing import write
 from elanus.model.schema import DEFAULT_PARTITION, CollectionSchema
 from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
-from elanus.wire.messages import messages
+from elanus.wire.proto.messages import messages
 
 _NOT_LOADED: Final = "NotLoad"
 

@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
-from elanus.exchange.layout import SAMPLE_ROWS, Block
+from elanus.exchange.table_detection import SAMPLE_ROWS, Block
 
 VALUE_BYTES_MAX: Final = 16 * MIB
 """A quote that nobody closed would else take the rest of the file for one value."""

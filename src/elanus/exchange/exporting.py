@@ -15,7 +15,7 @@ import pyarrow.csv as pa_csv
 import pyarrow.parquet as pq
 
 from elanus.base.errors import ElanusError
-from elanus.expr.zones import to_texts
+from elanus.expr.operators.time_zones import to_texts
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 

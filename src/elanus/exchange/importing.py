@@ -9,9 +9,9 @@ from typing import Any, Final
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.fitting import fit
-from elanus.exchange.handing_over import hand_over
-from elanus.exchange.layout import RowFault
+from elanus.exchange.bulk_import import hand_over
+from elanus.exchange.coercion import fit
+from elanus.exchange.file_readers import TableSource
 from elanus.exchange.proposal import (
     EMBEDDED,
     MODEL,
@@ -21,7 +21,7 @@ from elanus.exchange.proposal import (
     Proposal,
     ProposalError,
 )
-from elanus.exchange.sources import TableSource
+from elanus.exchange.table_detection import RowFault
 from elanus.exchange.writing import write
 from elanus.model.types import DataType
 

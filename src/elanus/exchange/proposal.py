@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from elanus.base.errors import ElanusError
-from elanus.exchange.spelling import DateOrder, Spelling
+from elanus.exchange.value_parsing import DateOrder, Spelling
 from elanus.model.types import DataType
 from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
 

@@ -17,14 +17,14 @@ import pyarrow.compute as pc
 
 from elanus.base.errors import InvariantError
 from elanus.base.limits import MIB
+from elanus.exchange.client import MilvusServer, key_values, refuse
 from elanus.exchange.columns import arrow_schema, record_batch
-from elanus.exchange.server import MilvusServer, key_values, refuse
 from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import ConsistencyLevel
-from elanus.wire import walk
-from elanus.wire.decode_fields import decode_fields
-from elanus.wire.messages import messages
+from elanus.wire.convert.decode_fields import decode_fields
+from elanus.wire.proto import reader
+from elanus.wire.proto.messages import messages
 
 PAGE_BYTES: Final = 16 * MIB
 PAGE_ROWS_MAX: Final = 16_384
@@ -158,7 +158,7 @@ class _Pages:
 
 
 def _page(reply: bytes) -> _Page:
-    found = walk.entries(reply, 0, len(reply))
+    found = reader.entries(reply, 0, len(reply))
     fields = [
         one for entry in found if entry.number == _FIELDS for one in decode_fields(reply, entry.value, entry.stop)
     ]

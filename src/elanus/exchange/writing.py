@@ -14,16 +14,16 @@ import pyarrow.compute as pc
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.exchange.batches import batches_of, pieces_of
-from elanus.exchange.server import MilvusServer, refuse
+from elanus.exchange.client import MilvusServer, refuse
 from elanus.model.columns import Column, concatenate, to_arrow
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
-from elanus.rows.tables import table_columns
-from elanus.rows.values import checked_values
-from elanus.wire import pack, walk
-from elanus.wire.encode_fields import encode_fields
-from elanus.wire.messages import messages
+from elanus.rows.from_arrow import table_columns
+from elanus.rows.validate_column import checked_values
+from elanus.wire.convert.encode_fields import encode_fields
+from elanus.wire.proto import reader, writer
+from elanus.wire.proto.messages import messages
 
 REQUEST_BYTES: Final = 4 * MIB
 REQUEST_ROWS_MAX: Final = 16_384
@@ -33,7 +33,7 @@ _SENT_AS_TEXT: Final = (DataType.TIMESTAMPTZ, DataType.GEOMETRY)
 _BASE, _COLLECTION, _PARTITION, _FIELDS, _ROW_COUNT = 1, 3, 4, 5, 7
 _KEYS, _TIMESTAMP = 2, 9
 _ALIGNMENT: Final = 4
-_FILLERS: Final = (b"", pack.integer(2, 1 << 21), pack.integer(2, 1), pack.integer(2, 1 << 7))
+_FILLERS: Final = (b"", writer.integer(2, 1 << 21), writer.integer(2, 1), writer.integer(2, 1 << 7))
 """Numbers of a message, which nobody reads, by how many bytes they take more than a multiple of `_ALIGNMENT`."""
 
 
@@ -58,12 +58,12 @@ class RequestHead(NamedTuple):
     kind: bytes
     names: bytes
 
-    def before(self, parts: Sequence[pack.Part]) -> bytes:
+    def before(self, parts: Sequence[writer.Part]) -> bytes:
         """It in front of these, as long as puts the largest of them, a column of vectors as a rule, at a multiple of
         four bytes. A server can use numbers where they lie only there, and copies them elsewhere."""
         sizes = list(map(len, parts))
-        offset = sum(sizes[: sizes.index(max(sizes))]) + len(pack.chunk(_BASE, self.kind)) + len(self.names)
-        return pack.chunk(_BASE, self.kind + _FILLERS[-offset % _ALIGNMENT]) + self.names
+        offset = sum(sizes[: sizes.index(max(sizes))]) + len(writer.chunk(_BASE, self.kind)) + len(self.names)
+        return writer.chunk(_BASE, self.kind + _FILLERS[-offset % _ALIGNMENT]) + self.names
 
 
 class _Answer(NamedTuple):
@@ -84,8 +84,8 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
     schema, _ = server.describe(collection)
     method = "Upsert" if upsert else "Insert"
     pieces = pieces_of(batches_of(table, schema), bytes_wanted=REQUEST_BYTES, rows_max=REQUEST_ROWS_MAX)
-    names = pack.text(_COLLECTION, collection) + pack.text(_PARTITION, partition)
-    head = RequestHead(pack.integer(1, messages().enums["MsgType"][method]), names)
+    names = writer.text(_COLLECTION, collection) + writer.text(_PARTITION, partition)
+    head = RequestHead(writer.integer(1, messages().enums["MsgType"][method]), names)
     keys: list[Column] = []
     row_count = timestamp = 0
 
@@ -158,11 +158,11 @@ def _last_of_each(piece: pa.RecordBatch, key: str) -> pa.RecordBatch:
 
 
 def _encoded(schema: CollectionSchema, piece: pa.RecordBatch, head: RequestHead) -> bytes:
-    parts: list[pack.Part] = []
+    parts: list[writer.Part] = []
     columns = [_outgoing(schema, one) for one in table_columns(schema, piece)]
     for field in encode_fields(columns, omits_nulls=True):
-        parts += pack.wrap(_FIELDS, field)
-    parts.append(pack.integer(_ROW_COUNT, piece.num_rows))
+        parts += writer.wrap(_FIELDS, field)
+    parts.append(writer.integer(_ROW_COUNT, piece.num_rows))
     return b"".join((head.before(parts), *parts))
 
 
@@ -180,16 +180,16 @@ def _outgoing(schema: CollectionSchema, sent: IncomingField) -> OutgoingField:
 
 
 def _answer(reply: bytes) -> _Answer:
-    found = {entry.number: entry for entry in walk.entries(reply, 0, len(reply))}
+    found = {entry.number: entry for entry in reader.entries(reply, 0, len(reply))}
     timestamp = found[_TIMESTAMP].value if _TIMESTAMP in found else 0
     return _Answer(_keys(reply, found.get(_KEYS)), timestamp)
 
 
-def _keys(reply: bytes, entry: walk.Entry | None) -> Column | None:
+def _keys(reply: bytes, entry: reader.Entry | None) -> Column | None:
     if entry is None or entry.value == entry.stop:
         return None
-    (kind,) = walk.entries(reply, entry.value, entry.stop)
+    (kind,) = reader.entries(reply, entry.value, entry.stop)
     if kind.number == 1:
-        return Column(walk.varints(reply, *walk.payload(reply, kind.value, kind.stop)))
+        return Column(reader.varints(reply, *reader.payload(reply, kind.value, kind.stop)))
     texts = messages().StringArray.FromString(reply[kind.value : kind.stop])
     return Column(pa.array(list(texts.data), pa.large_string()))

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from elanus.expr.binding.bound_tree import Filter
+from elanus.expr.column_source import ShredCache, ShredSource, SortedSource, Source
 from elanus.expr.errors import FilterError
 from elanus.expr.evaluate import effort, element_mask, element_places, evaluate
+from elanus.expr.execution.index_lookup import IndexedSource, Lookup
 from elanus.expr.filters import field_values, named_values, parse_filter, parse_weighed, primary_key_values
-from elanus.expr.indexed import IndexedSource, Lookup
-from elanus.expr.source import ShredCache, ShredSource, SortedSource, Source
-from elanus.expr.tree import Filter
 
 __all__ = [
     "Filter",

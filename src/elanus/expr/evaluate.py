@@ -12,14 +12,14 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.doors import Random
+from elanus.base.chunked_numpy import repeated
 from elanus.base.errors import check
-from elanus.base.pieces import repeated
-from elanus.expr.elements import ElementSource, enough
-from elanus.expr.indexed import Lookup, looked_up, lookup_of, scanned
-from elanus.expr.leaves import Truth
-from elanus.expr.source import Scope, Source
-from elanus.expr.tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost
+from elanus.base.runtime.interfaces import Random
+from elanus.expr.binding.bound_tree import Always, And, Filter, Leaf, MatchElements, Not, Or, Tree, cost
+from elanus.expr.column_source import Scope, Source
+from elanus.expr.execution.index_lookup import Lookup, looked_up, lookup_of, scanned
+from elanus.expr.execution.predicates import Truth
+from elanus.expr.execution.struct_elements import ElementSource, enough
 from elanus.model.columns import Mask, Rows
 
 _CHEAP: Final = 2

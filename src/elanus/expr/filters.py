@@ -12,18 +12,18 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.doors import Compute
 from elanus.base.limits import MIB
-from elanus.base.weight import run_weighed
-from elanus.expr.bind import Context, bind
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_weighed
+from elanus.expr.binding.binder import Context, bind
+from elanus.expr.binding.bound_tree import Always, And, Compare, Filter, InSet, Operand, OperandKind, Tree, operands
+from elanus.expr.binding.operands import Constant, Predicate, Term, label, require_unicode
 from elanus.expr.errors import FilterError, UnknownFunctionError
-from elanus.expr.hints import hint
-from elanus.expr.parser import parse
-from elanus.expr.sets import NumberSet, StringSet
-from elanus.expr.syntax import Node
-from elanus.expr.terms import Constant, Predicate, Term, label, require_unicode
-from elanus.expr.timestamps import zone_of
-from elanus.expr.tree import Always, And, Compare, Filter, InSet, Operand, OperandKind, Tree, operands
+from elanus.expr.operators.sets import NumberSet, StringSet
+from elanus.expr.operators.timestamps import zone_of
+from elanus.expr.parsing.error_hints import hint
+from elanus.expr.parsing.parse_tree import Node
+from elanus.expr.parsing.parser import parse
 from elanus.model.columns import Values
 from elanus.model.index import CastPath
 from elanus.model.schema import CollectionSchema

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.functions.contract import FieldFunction, Services
-from elanus.index.sparse import ENTRY_BYTES, PADDING, packed_queries
+from elanus.index.columns.sparse import ENTRY_BYTES, PADDING, packed_queries
 from elanus.model.channel import hash_keys
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
@@ -26,8 +26,8 @@ from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer, as_texts
 from elanus.text.fields import analysis_waits, field_analyzer, is_analyzed, several_analyzers
-from elanus.text.multi import MultiAnalyzer
-from elanus.text.remote import run_analysis, run_first_analysis
+from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
+from elanus.text.multi_analyzer import MultiAnalyzer
 from elanus.text.tokens import Tokens
 
 FEW_CHARACTERS: Final = 2048

@@ -11,7 +11,7 @@ from typing import Protocol
 
 import numpy as np
 
-from elanus.base.doors import Doors
+from elanus.base.runtime.interfaces import Doors
 from elanus.functions.providers.models import Models
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema

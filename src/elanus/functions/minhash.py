@@ -18,19 +18,19 @@ import numpy.typing as npt
 import pyarrow as pa
 import xxhash
 
-from elanus.base.numbers import whole_number
-from elanus.base.pieces import repeated
-from elanus.functions.compiled.smallest import PRIME, Permutations, smallest
+from elanus.base.chunked_numpy import repeated
+from elanus.base.parse_int import whole_number
+from elanus.functions.compiled.minhash import PRIME, Permutations, smallest
 from elanus.functions.contract import FieldFunction, Services
 from elanus.functions.parameters import lowered
-from elanus.index.signatures import FUNCTION_BITS
+from elanus.index.columns.minhash import FUNCTION_BITS
 from elanus.model.columns import Column, Rows, to_arrow
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import as_texts
 from elanus.text.fields import analysis_waits, field_analyzer, several_analyzers
-from elanus.text.remote import run_analysis, run_first_analysis
+from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.splitting import Utf8
 
 BYTE_US: Final = 0.4

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from elanus.base.numbers import whole_number
+from elanus.base.parse_int import whole_number
 from elanus.model.errors import RequestError
 
 TRUTHS: Final[Mapping[str, bool]] = {

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from elanus.functions.kinds import KINDS
+from elanus.functions.registry import KINDS
 from elanus.model.errors import RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 

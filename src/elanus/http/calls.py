@@ -12,12 +12,12 @@ from functools import partial
 from typing import Final
 
 from elanus.http import grpc
-from elanus.http.exchange import Exchange
+from elanus.http.application import GrpcError, HttpRequest, Method
+from elanus.http.flow_control import Sender
 from elanus.http.frames import END_HEADERS, END_STREAM, HEADERS, frame
 from elanus.http.headers import Headers, written
-from elanus.http.host import Host
-from elanus.http.sending import Sender
-from elanus.http.site import GrpcError, HttpRequest, Method
+from elanus.http.server_state import Host
+from elanus.http.stream import Exchange
 
 _UNEXPECTED: Final = "the server met an unexpected error"
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import h11
 
-from elanus.http.host import Host
-from elanus.http.patience import Patience
-from elanus.http.site import HttpRequest, HttpResponse, Peer
+from elanus.http.application import HttpRequest, HttpResponse, Peer
+from elanus.http.idle_timeout import Patience
+from elanus.http.server_state import Host
 
 
 class Http1Connection(asyncio.Protocol):

@@ -15,11 +15,12 @@ import asyncio
 from typing import Final
 
 from elanus.http import frames, grpc
+from elanus.http.application import Peer
 from elanus.http.calls import ConnectionCalls
-from elanus.http.exchange import Exchange
+from elanus.http.flow_control import Sender
 from elanus.http.frames import Code, ConnectionFault, StreamFault, frame
 from elanus.http.headers import HeaderError, HeaderReader, Headers, HeadersTooLargeError
-from elanus.http.host import Host
+from elanus.http.idle_timeout import Patience
 from elanus.http.limits import (
     CONNECTION_WINDOW_BYTES,
     CONTINUATIONS_MAX,
@@ -27,9 +28,8 @@ from elanus.http.limits import (
     FRAME_BYTES_MAX,
     STREAM_WINDOW_BYTES,
 )
-from elanus.http.patience import Patience
-from elanus.http.sending import Sender
-from elanus.http.site import Peer
+from elanus.http.server_state import Host
+from elanus.http.stream import Exchange
 
 _CONTROL_BACKLOG_BYTES_MAX: Final = 1024 * 1024
 """Replies to pings and settings that a peer doesn't read."""

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, cast
 
-from elanus.http.greeting import Greeting
-from elanus.http.host import Host
+from elanus.http.application import Site
 from elanus.http.limits import HttpLimits
-from elanus.http.site import Site
+from elanus.http.protocol_detection import Greeting
+from elanus.http.server_state import Host
 from elanus.http.tls import TlsTransport
 
 BACKLOG: Final = 1024

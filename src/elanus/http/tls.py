@@ -11,8 +11,8 @@ import ssl
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from elanus.http.host import Host
 from elanus.http.limits import GREETING_S_MAX
+from elanus.http.server_state import Host
 
 FAREWELL_S_MAX: Final = 2.0
 """A client that was refused has this long to read why."""

@@ -26,12 +26,12 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from elanus.base.compute import run_in_threads
-from elanus.base.cores import LONG_WORK
+from elanus.base.runtime.core_reservation import LONG_WORK
+from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.contract import BestRows, Floats, Rows
-from elanus.index.exact import search_exact
 from elanus.index.file import Effort
-from elanus.index.kernels import thread_limit, threads_set
+from elanus.index.scan.brute_force import search_exact
+from elanus.index.scan.faiss_kernels import thread_limit, threads_set
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 

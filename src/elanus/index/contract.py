@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.doors import ReadFile
+from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.parameters import Parameter, Setting
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Final, cast
 
-from elanus.base.extensions import ExtensionError, load_extension
+from elanus.base.entry_points import ExtensionError, load_extension
 from elanus.index.contract import FileIndexType
 from elanus.index.errors import IndexParameterError
 

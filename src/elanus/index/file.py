@@ -23,8 +23,8 @@ import numpy.typing as npt
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
 from elanus.index.contract import Floats
-from elanus.index.kernels import library
 from elanus.index.parameters import Setting
+from elanus.index.scan.faiss_kernels import library
 from elanus.model.types import Metric
 
 MAGIC: Final = b"ELNSIDX1"

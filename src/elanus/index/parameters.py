@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from elanus.base.numbers import whole_number
+from elanus.base.parse_int import whole_number
 from elanus.index.errors import IndexParameterError, SearchParameterError
 
 INT32_MAX: Final = 2**31 - 1

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from elanus.base.doors import ReadFile
+from elanus.base.chunked_numpy import copied
 from elanus.base.errors import ElanusError, InvariantError
-from elanus.base.pieces import copied
-from elanus.index.auto import Auto, auto_metric
-from elanus.index.binary import BINARY_METRICS, BinFlat
-from elanus.index.binary_ivf import BinIvfFlat
+from elanus.base.runtime.interfaces import ReadFile
+from elanus.index.autoindex import Auto, auto_metric
+from elanus.index.columns.binary import BINARY_METRICS, BinFlat
+from elanus.index.columns.minhash import check_signatures
+from elanus.index.columns.vector_arrays import MULTI_METRICS, MultiVectors
 from elanus.index.contract import (
     Bools,
     DiskIndexType,
@@ -26,30 +27,29 @@ from elanus.index.contract import (
     VectorIndex,
 )
 from elanus.index.declaration import DENSE_TYPES, FLOAT_METRICS, FLOAT_TYPES
-from elanus.index.diskann import DiskAnn
 from elanus.index.errors import IndexBuildError, IndexParameterError, IndexTypeNotServedError, SearchParameterError
 from elanus.index.extensions import find_extension
-from elanus.index.faiss_names import FaissNamed
+from elanus.index.faiss_factory import FaissNamed
 from elanus.index.file import read_trailer
-from elanus.index.flat import Flat
-from elanus.index.given import GivenIndex, build_given, is_of_given
-from elanus.index.hnsw import Hnsw
-from elanus.index.hnsw_pq import HnswPq
-from elanus.index.hnsw_prq import HnswPrq
-from elanus.index.hnsw_sq import HnswSq
-from elanus.index.ivf_flat import IvfFlat
-from elanus.index.ivf_pq import IvfPq
-from elanus.index.ivf_rabitq import IvfRabitq
-from elanus.index.ivf_sq8 import IvfSq8
-from elanus.index.lists import ListIndex, build_lists, is_of_lists
-from elanus.index.minhash_lsh import MinHashLsh
-from elanus.index.multi import MULTI_METRICS, MultiVectors
+from elanus.index.graphs.diskann import DiskAnn
+from elanus.index.graphs.hnsw import Hnsw
+from elanus.index.graphs.hnsw_pq import HnswPq
+from elanus.index.graphs.hnsw_prq import HnswPrq
+from elanus.index.graphs.hnsw_sq import HnswSq
+from elanus.index.inverted_file.ivf_binary import BinIvfFlat
+from elanus.index.inverted_file.ivf_flat import IvfFlat
+from elanus.index.inverted_file.ivf_pq import IvfPq
+from elanus.index.inverted_file.ivf_rabitq import IvfRabitq
+from elanus.index.inverted_file.ivf_sq8 import IvfSq8
+from elanus.index.inverted_file.scann import Scann
+from elanus.index.inverted_index.minhash_lsh import MinHashLsh
+from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand
+from elanus.index.nullable import GivenIndex, build_given, is_of_given
 from elanus.index.parameters import NumberParameter
-from elanus.index.scalar import SCALAR_TYPES
+from elanus.index.scalar_types import SCALAR_TYPES
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.scann import Scann
-from elanus.index.signatures import check_signatures
-from elanus.index.sparse_index import SparseInverted, SparseWand
+from elanus.index.scan.flat import Flat
+from elanus.index.vector_array_index import ListIndex, build_lists, is_of_lists
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
 from elanus.model.index import IndexDefinition

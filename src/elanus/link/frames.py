@@ -19,8 +19,8 @@ from enum import IntEnum
 from struct import Struct
 from typing import Final, cast
 
-from elanus.base.doors import Doors, Job
 from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, KIB, MIB
+from elanus.base.runtime.interfaces import Doors, Job
 
 HEAD: Final = Struct("<IBHQ")
 SCRATCH_BYTES: Final = 64 * KIB

@@ -30,14 +30,14 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 
 import msgspec
 
-from elanus.base.doors import Doors, Job
 from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
-from elanus.base.outcomes import open_outcome, settle
-from elanus.link.answers import ERROR_MARK, Answers, Observe, Report
+from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.interfaces import Doors, Job
+from elanus.link.dispatch import ERROR_MARK, Answers, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
-from elanus.nodes.codec import RoleCall, decode_error, methods
-from elanus.nodes.transport import NotOfferedError
+from elanus.nodes.protocols.codec import RoleCall, decode_error, methods
+from elanus.nodes.protocols.transport import NotOfferedError
 
 T = TypeVar("T")
 

@@ -14,8 +14,8 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from elanus.base.doors import Doors
 from elanus.base.errors import Action, ElanusError, FencedError, check
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.records import (
     ELECTION,
     CatalogRecord,

@@ -34,8 +34,6 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.backoff import Backoff
-from elanus.base.doors import Doors
 from elanus.base.errors import (
     DiskFullError,
     ElanusError,
@@ -44,8 +42,10 @@ from elanus.base.errors import (
     StorageError,
     UnavailableError,
 )
-from elanus.base.loops import Loop, Pace
 from elanus.base.protobuf import chunk, integer
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.etcd_client import BACKOFF_MAX_S, BACKOFF_S, Client, Dial, Options, Silence
 from elanus.meta.etcd_wire import (
     LEASE_GRANT,

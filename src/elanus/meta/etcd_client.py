@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 import grpc
 import msgspec
 
-from elanus.base.backoff import Backoff
-from elanus.base.doors import Doors
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.loopback import is_loopback
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, meaning_of
 from elanus.meta.etcd_wire import AUTHENTICATE, authenticate_request, decode_token
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
-from elanus.base.doors import Clock
 from elanus.base.errors import OverloadedError, UnavailableError
+from elanus.base.runtime.interfaces import Clock
 from elanus.meta.store import CompactedError, MetaStore, Snapshot, WatchBatch
 
 AGAIN_S: Final = 0.5

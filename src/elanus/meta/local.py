@@ -25,7 +25,6 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from elanus.base.doors import Doors, Job
 from elanus.base.errors import (
     DiskFullError,
     ElanusError,
@@ -35,7 +34,8 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.limits import META_TRANSACTION_OPERATIONS_MAX
-from elanus.base.outcomes import open_outcome, settle
+from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.interfaces import Doors, Job
 from elanus.meta.state import State
 from elanus.meta.store import (
     NO_LEASE,

@@ -28,7 +28,6 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.doors import Doors
 from elanus.base.errors import (
     CorruptedError,
     ElanusError,
@@ -38,6 +37,7 @@ from elanus.base.errors import (
     UnavailableError,
     check,
 )
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.catalog import ConflictError, Stored, combine, fetch, replace
 from elanus.meta.records import ShardPointer, decode, encode, shard_key
 from elanus.meta.store import Compare, MetaStore, Transaction, unchanged

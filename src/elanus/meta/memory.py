@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from elanus.base.doors import Doors
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.state import State
 

@@ -18,7 +18,7 @@ import msgspec
 
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import KIB
-from elanus.index.scalars.texts import word_indexes
+from elanus.index.scalars.text_index import word_indexes
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.imports import Groups, ImportState
 from elanus.model.index import IndexDefinition

@@ -20,10 +20,10 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from elanus.base.compute import thread_lock
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, StorageError
 from elanus.base.limits import GIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.thread_pools import thread_lock
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite_journal import commit_frames
 from elanus.meta.state import State

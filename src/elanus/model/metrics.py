@@ -13,7 +13,7 @@ from typing import Final, Protocol, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.extensions import ExtensionError, load_extension
+from elanus.base.entry_points import ExtensionError, load_extension
 
 GROUP: Final = "elanus.metrics"
 

@@ -11,8 +11,8 @@ from elanus.model.chains import Chain
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Column
 from elanus.model.index import CastPath
-from elanus.model.lifetime import Expiry
 from elanus.model.segment import FileRef
+from elanus.model.ttl import Expiry
 from elanus.model.types import ConsistencyLevel, DataType, Metric
 
 ELEMENT_PLACES_ID: Final = -1

@@ -34,10 +34,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from elanus.base.crc32 import crc32
-from elanus.base.doors import Doors
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
-from elanus.base.outcomes import open_outcome, settle
+from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key
 

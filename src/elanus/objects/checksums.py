@@ -12,9 +12,9 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.crc32 import crc32
-from elanus.base.doors import Doors, ReadFile
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
+from elanus.base.runtime.interfaces import Doors, ReadFile
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectNotFoundError, ObjectStore, buffers, size_of
 

@@ -22,9 +22,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from elanus.base.doors import Doors
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, check
 from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Doors
 from elanus.objects.store import (
     Content,
     ObjectExistsError,

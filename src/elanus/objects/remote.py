@@ -25,12 +25,12 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from elanus.base.backoff import Backoff
-from elanus.base.doors import Doors
 from elanus.base.errors import StorageError
 from elanus.base.limits import GIB, KIB, MIB
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.interfaces import Doors
 from elanus.objects import paths
-from elanus.objects.parts import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, PartsSender
+from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, PartsSender
 from elanus.objects.store import (
     Content,
     ObjectExistsError,

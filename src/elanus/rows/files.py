@@ -23,10 +23,10 @@ from elanus.base.limits import MIB
 from elanus.model.errors import ImportFailedError
 from elanus.model.requests import IncomingField
 from elanus.model.schema import CollectionSchema
-from elanus.rows.documents import PIECE_BYTES, json_objects_of
+from elanus.rows.from_arrow import table_columns
+from elanus.rows.from_json import columns_of
+from elanus.rows.json_reader import PIECE_BYTES, json_objects_of
 from elanus.rows.parquet import open_parquet, parquet_batches
-from elanus.rows.tables import table_columns
-from elanus.rows.written import columns_of
 
 TABLE_PIECE_BYTES: Final = 16 * MIB
 """Of tables, whose values take as much room when they are read."""

@@ -15,7 +15,7 @@ import pyarrow as pa
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError
 from elanus.model.schema import FieldSchema
-from elanus.rows.values import checked_values
+from elanus.rows.validate_column import checked_values
 
 Steps: TypeAlias = tuple[str | int, ...]
 """Keys of objects and places in lists."""

@@ -10,8 +10,8 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from elanus.base.compute import outcomes_in_threads
 from elanus.base.limits import MIB
+from elanus.base.runtime.thread_pools import outcomes_in_threads
 
 READERS_MAX: Final = 4
 """Threads that read one file."""

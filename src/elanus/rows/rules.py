@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from elanus.model.schema import CollectionSchema, FieldSchema
-from elanus.rows.forms import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY
 
 ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
 

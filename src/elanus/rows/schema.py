@@ -22,9 +22,9 @@ from elanus.base.limits import (
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FIRST_USER_FIELD_ID, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.forms import stored_default
 from elanus.rows.names import SYSTEM_FIELD_NAMES, check_field_name
 from elanus.rows.structs import check_structs
+from elanus.rows.time_and_geometry import stored_default
 from elanus.text.fields import check_text_fields
 
 ELEMENT_TYPES: Final = frozenset(

@@ -16,28 +16,25 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
-from elanus.base.doors import Compute, Random
 from elanus.base.errors import check
-from elanus.base.weight import BYTE_US, HIT_US, INLINE_US_MAX, LoopTime, run_weighed
+from elanus.base.runtime.interfaces import Compute, Random
+from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX, LoopTime, run_weighed
 from elanus.expr import Filter, element_places, evaluate, named_values, parse_filter, parse_weighed
-from elanus.index.compared import as_compared
+from elanus.index.columns.custom_metric import as_compared
+from elanus.index.columns.vector_arrays import MultiVectors
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import BestRows, RowMask
-from elanus.index.multi import MultiVectors
-from elanus.index.plan import VectorSearch, planned, search_planned
-from elanus.index.scored import ScoredVectors
+from elanus.index.planner import VectorSearch, planned, search_planned
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import ELEMENT_PLACES_ID, Found, Hits, ShardRead, TermQuestion, VectorQuery
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import Metric
-from elanus.search.aggregate import no_groups, partial_groups
-from elanus.search.boost import boosted
-from elanus.search.chain import chained
-from elanus.search.found import merged
-from elanus.search.group import group_positions, merge_searched
-from elanus.search.group_values import row_groups_us, rows_among
-from elanus.search.grouped import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
-from elanus.search.lanes import Lanes
+from elanus.search.fulltext.bm25_stats import counted_at_once, counted_terms, summed
+from elanus.search.fulltext.postings import SegmentPostings, postings_of, search_postings
+from elanus.search.grouping.keys import row_groups_us, rows_among
+from elanus.search.grouping.reduce import group_positions, merge_searched
+from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
 from elanus.search.masks import (
     MaskCache,
     Masking,
@@ -48,13 +45,16 @@ from elanus.search.masks import (
     row_mask,
     unknown_masks,
 )
-from elanus.search.order import ordered_rows
-from elanus.search.postings import SegmentPostings, postings_of, search_postings
-from elanus.search.reduce import empty_hits, key_ranks, merge_hits, merging_us, newest_rows
-from elanus.search.terms import counted_at_once, counted_terms, summed
+from elanus.search.merging.aggregate import no_groups, partial_groups
+from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.query_results import merged
+from elanus.search.merging.reduce import empty_hits, key_ranks, merge_hits, merging_us, newest_rows
+from elanus.search.parallel import Lanes
+from elanus.search.ranking.boost import boosted
+from elanus.search.ranking.function_chain import chained
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
-from elanus.segment.searchable import query_array
+from elanus.segment.vector_columns import query_array
 
 PARALLEL_QUERIES_MIN: Final = 16
 GROWTH: Final = 4

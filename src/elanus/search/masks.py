@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from elanus.base.doors import Random
-from elanus.base.pieces import distinct
+from elanus.base.chunked_numpy import distinct
+from elanus.base.runtime.interfaces import Random
 from elanus.expr import Filter, Source, effort, element_mask, evaluate, named_values
 from elanus.index.contract import RowMask
 from elanus.model.columns import Column, Mask, Rows
 from elanus.model.schema import CollectionSchema
-from elanus.search.expiry import LivingRows
+from elanus.search.ttl import LivingRows
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment

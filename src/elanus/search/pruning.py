@@ -19,10 +19,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.expr.arrays import compare_values
-from elanus.expr.like import LikePattern, LikeShape
-from elanus.expr.sets import BoolSet, NumberSet, ValueSet
-from elanus.expr.tree import (
+from elanus.expr.binding.bound_tree import (
     Always,
     And,
     Between,
@@ -39,6 +36,9 @@ from elanus.expr.tree import (
     Or,
     Tree,
 )
+from elanus.expr.operators.arrays import compare_values
+from elanus.expr.operators.like import LikePattern, LikeShape
+from elanus.expr.operators.sets import BoolSet, NumberSet, ValueSet
 from elanus.model.columns import NUMPY_DTYPES, Mask
 from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry
 

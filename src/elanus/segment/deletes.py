@@ -23,7 +23,7 @@ from elanus.base.errors import CorruptedError
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Rows, Values, concatenate, from_arrow, to_arrow
 from elanus.model.timestamp import TIMESTAMP_MAX
-from elanus.segment.small import once_if_small
+from elanus.segment.cache.small_file_cache import once_if_small
 
 ALL_PARTITIONS: Final = 0
 Timestamps = npt.NDArray[np.uint64]

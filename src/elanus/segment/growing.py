@@ -16,19 +16,19 @@ import pyarrow as pa
 
 from elanus.base.limits import MIB
 from elanus.expr import ShredCache
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.declaration import DENSE_TYPES
-from elanus.index.scored import ScoredVectors
 from elanus.index.vectors import Vectors, as_float32, squared_norms
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Batch, Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.deletes import Deletes, Timestamps, hide
-from elanus.segment.interim import InterimHeads
-from elanus.segment.keys import KeyRuns
+from elanus.segment.interim_index import InterimHeads
+from elanus.segment.pk_index import KeyRuns
 from elanus.segment.reader import Visibility, filled_in, visible_rows
-from elanus.segment.searchable import searchable
+from elanus.segment.vector_columns import searchable
 
 PREFIX_MASKS_MAX: Final = 64
 PREFIX_MASK_BYTES_MAX: Final = 16 * MIB

@@ -17,20 +17,20 @@ from typing import NamedTuple
 
 import numpy as np
 
-from elanus.index.cells import cell_numbers
+from elanus.index.clustering.kmeans_order import cell_numbers
 from elanus.index.vectors import Vectors
 from elanus.model.columns import Batch, Column, Rows, Values, take_across
-from elanus.model.lifetime import Expiry, living
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Cells
 from elanus.model.timestamp import TIMESTAMP_MAX
+from elanus.model.ttl import Expiry, living
 from elanus.segment.deletes import Timestamps, never
-from elanus.segment.files import SegmentData
+from elanus.segment.formats.files import SegmentData
+from elanus.segment.formats.text_files import PlacedTexts, joined
 from elanus.segment.growing import GrowingReader
-from elanus.segment.keys import sort_order
+from elanus.segment.pk_index import sort_order
 from elanus.segment.sealed import SealedSegment
-from elanus.segment.stacked import Run, runs_of, stacked
-from elanus.segment.texts import PlacedTexts, joined
+from elanus.segment.stacked_vectors import Run, runs_of, stacked
 
 
 class _Part(NamedTuple):

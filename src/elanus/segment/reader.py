@@ -9,13 +9,13 @@ from typing import Protocol
 import numpy as np
 import pyarrow as pa
 
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
-from elanus.index.scored import ScoredVectors
 from elanus.index.vectors import Vectors
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Rows, Values, arrow_type
 from elanus.model.elements import all_null
-from elanus.model.lifetime import Expiry
 from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.ttl import Expiry
 from elanus.model.types import DataType
 from elanus.rows.structs import counting_part
 from elanus.segment.deletes import Timestamps

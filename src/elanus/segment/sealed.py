@@ -16,25 +16,25 @@ import numpy as np
 
 from elanus.base.errors import CorruptedError, check
 from elanus.expr import Lookup, ShredCache
-from elanus.expr.tree import ColumnCompare, RowLeaf
+from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.contract import VectorIndex
 from elanus.index.scalars.contract import ScalarIndex
-from elanus.index.scored import ScoredVectors
 from elanus.index.vectors import Vectors
 from elanus.model.channel import Position
 from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import IndexFile, SegmentEntry
+from elanus.segment.cache.lazy_vectors import FiledColumn, FiledVectors
+from elanus.segment.cache.remote_rows import FarRows
 from elanus.segment.deletes import Deletes, Timestamps, hide, never
-from elanus.segment.filed import FiledColumn, FiledVectors
-from elanus.segment.files import ScalarFile
-from elanus.segment.interim import InterimHeads
-from elanus.segment.keys import find_rows, has_duplicates
-from elanus.segment.opened import Opened, VectorFile
+from elanus.segment.formats.files import ScalarFile
+from elanus.segment.formats.open_files import Opened, VectorFile
+from elanus.segment.formats.text_files import PlacedTexts, Texts
+from elanus.segment.interim_index import InterimHeads
+from elanus.segment.pk_index import find_rows, has_duplicates
 from elanus.segment.reader import Visibility, filled_in, visible_rows
-from elanus.segment.rows import FarRows
-from elanus.segment.searchable import searchable
-from elanus.segment.texts import PlacedTexts, Texts
+from elanus.segment.vector_columns import searchable
 
 NO_ROWS: Final[Mapping[int, FarRows]] = {}
 NO_TEXTS: Final[Mapping[int, Sequence[Texts]]] = {}

@@ -39,7 +39,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, IndexStatus, LoadStatus
-from elanus.nodes.contracts import Frontend
+from elanus.nodes.protocols.contracts import Frontend
 
 ID: Final = FieldSchema(0, "id", DataType.INT64, is_primary=True)
 TEXT_ID: Final = FieldSchema(0, "id", DataType.VARCHAR, is_primary=True, type_params={"max_length": "64"})

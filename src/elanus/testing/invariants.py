@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import numpy as np
 
-from elanus.app.draft import Draft
+from elanus.app.admin.catalog_replay import Draft
 from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.manifests import Head, Manifests
 from elanus.meta.records import (
@@ -42,21 +42,21 @@ from elanus.meta.records import (
 )
 from elanus.model.channel import ORIGIN, Position, pchannel_of
 from elanus.model.columns import Column
-from elanus.model.lifetime import Expiry, expiry_of_rows
 from elanus.model.reads import ShardRead
-from elanus.model.records import ChangeKind, ChangeRecord, Record, ShardChange, WriteRecord
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX, physical_ms
+from elanus.model.ttl import Expiry, expiry_of_rows
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.contracts import ShardStatus
+from elanus.model.wal_records import ChangeKind, ChangeRecord, Record, ShardChange, WriteRecord
+from elanus.nodes.protocols.contracts import ShardStatus
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_verified
 from elanus.objects.store import ObjectNotFoundError
 from elanus.segment.deletes import decode_deletes
-from elanus.segment.storage import open_segment
+from elanus.segment.formats.storage import open_segment
 from elanus.testing.client import python_values
-from elanus.testing.composition import World
+from elanus.testing.harness.standalone import World
 from elanus.testing.history import BrokenPromise, LogHistory
 from elanus.wal.records import decode_record
 

@@ -14,10 +14,10 @@ from typing import Any
 
 import msgspec
 
-from elanus.app.settings import LoggingSettings, ServerSettings, Settings, StorageSettings
-from elanus.app.standalone import Standalone
+from elanus.app.config.settings import LoggingSettings, ServerSettings, Settings, StorageSettings
+from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError
-from elanus.testing.outage import CALM, Front, Outage
+from elanus.testing.fault_proxy import CALM, Front, Outage
 
 
 class Command(msgspec.Struct, frozen=True):

@@ -26,9 +26,9 @@ from elanus.text.filters import (
     stop,
     stop_list,
 )
+from elanus.text.grpc_tokenizer import remote
 from elanus.text.languages import language_identifier
 from elanus.text.parameters import Parameters, decoded, words
-from elanus.text.remote import remote
 from elanus.text.splitting import SHORT_BYTES
 from elanus.text.tokenizers import STANDARD, WHITESPACE, Tokenizer, char_group
 from elanus.text.tokens import Tokens

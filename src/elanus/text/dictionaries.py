@@ -14,11 +14,11 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.pieces import repeated
+from elanus.base.chunked_numpy import repeated
 from elanus.model.columns import Rows
 from elanus.text.characters import alphanumeric
 from elanus.text.errors import AnalyzerError
-from elanus.text.libraries import library
+from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters, words
 from elanus.text.splitting import BLOCK_BYTES, Utf8, byte_spans, cut_out
 from elanus.text.tokenizers import Tokenizer

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol, cast
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.extensions import ExtensionError, load_extension
+from elanus.base.entry_points import ExtensionError, load_extension
 from elanus.model.columns import Rows
 from elanus.text.errors import AnalyzerError
 from elanus.text.parameters import Parameters

@@ -7,7 +7,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.text.analyzer import Analyzer, make_analyzer
 from elanus.text.errors import AnalyzerError
-from elanus.text.multi import MultiAnalyzer, make_multi_analyzer
+from elanus.text.multi_analyzer import MultiAnalyzer, make_multi_analyzer
 
 
 def _is_on(field: FieldSchema, name: str) -> bool:

@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from elanus.text.characters import WHITE_SPACE
 from elanus.text.errors import AnalyzerError
-from elanus.text.libraries import library
+from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters, words
 from elanus.text.synonyms import synonym_table
 from elanus.text.tokens import Rewritten

@@ -15,7 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.numbers import whole_number
+from elanus.base.parse_int import whole_number
 from elanus.model.errors import BadParameterError
 from elanus.text.splitting import character_starts
 from elanus.text.tokens import Tokens

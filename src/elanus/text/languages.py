@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from elanus.model.columns import Rows
 from elanus.text.errors import AnalyzerError
-from elanus.text.libraries import library
+from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters
 from elanus.text.tokenizers import Tokenizer
 from elanus.text.tokens import Tokens, joined

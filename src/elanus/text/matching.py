@@ -12,7 +12,7 @@ import numpy.typing as npt
 from elanus.model.columns import Mask
 from elanus.text.analyzer import Analyzer
 from elanus.text.compiled.phrases import Asked, Stands, texts_with_phrase
-from elanus.text.occurrences import Occurrences
+from elanus.text.positions import Occurrences
 
 COMPILED_MIN: Final = 1 << 18
 """Occurrences of all terms below which the memory that numba takes is not worth it."""

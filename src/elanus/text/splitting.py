@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from elanus.base.pieces import repeated
+from elanus.base.chunked_numpy import repeated
 from elanus.model.columns import Mask, Rows
 from elanus.text.tokens import Tokens, numbered
 

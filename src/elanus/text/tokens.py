@@ -11,7 +11,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.pieces import repeated
+from elanus.base.chunked_numpy import repeated
 from elanus.model.columns import Rows
 
 Numbers: TypeAlias = npt.NDArray[np.int32]

@@ -12,12 +12,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeAlias
 
-from elanus.base.doors import Tasks
 from elanus.base.errors import CorruptedError, ElanusError, FencedError, StorageError
+from elanus.base.runtime.interfaces import Tasks
 from elanus.model.channel import ORIGIN, Position
-from elanus.wal.admission import LogBatch
+from elanus.wal.append.admission import LogBatch
+from elanus.wal.append.serial import AppendQueue, Outcome
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
-from elanus.wal.queue import AppendQueue, Outcome
 
 if TYPE_CHECKING:
     from elanus.wal.log import Payload

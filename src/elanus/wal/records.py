@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from elanus.base.errors import CorruptedError
 from elanus.model.columns import STREAMED, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
-from elanus.model.records import ChangeRecord, Definition, DefinitionRecord, Record, ShardChange, WriteRecord
+from elanus.model.wal_records import ChangeRecord, Definition, DefinitionRecord, Record, ShardChange, WriteRecord
 
 RECORD_VERSION: Final = 1
 _HEAD_KEY: Final = b"elanus.record"

@@ -29,7 +29,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.types import LoadStatus
-from elanus.nodes.contracts import Frontend, Restriction
+from elanus.nodes.protocols.contracts import Frontend, Restriction
 from elanus.quotas.storage import StoredSize
 from elanus.wire.status import status_of
 

@@ -8,8 +8,8 @@ from elanus.base.errors import Action, ElanusError
 from elanus.model.errors import CollectionNotFoundError
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.wire import pack
-from elanus.wire.messages import STATUS, messages
+from elanus.wire.proto import writer
+from elanus.wire.proto.messages import STATUS, messages
 
 INTERNAL_CODE: Final = 5
 INTERNAL_TEXT: Final = "service internal error"
@@ -90,4 +90,4 @@ def status_field(response: Any) -> int | None:
 def in_response(number: int, status: Any) -> bytes:
     """A serialized response that holds nothing but this status."""
     serialized: bytes = status.SerializeToString()
-    return pack.chunk(number, serialized) if number else serialized
+    return writer.chunk(number, serialized) if number else serialized

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from servers import DrillServer
+from tests.support.servers import DrillServer
 
 HERE = Path(__file__).parent
 FETCH_S_MAX = 600

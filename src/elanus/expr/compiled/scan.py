@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from elanus.base.arrays import Ints64, Uints8
-from elanus.base.kernel import kernel, part
+from elanus.base.array_types import Ints64, Uints8
+from elanus.base.jit import kernel, part
 
 MISSING, BOOL, INTEGER, FLOAT, STRING = 0, 1, 2, 3, 4
 UNSURE: Final = 255

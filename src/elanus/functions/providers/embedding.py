@@ -12,11 +12,11 @@ from urllib.parse import quote
 
 import msgspec
 
-from elanus.base.doors import Clock
-from elanus.functions.providers.calls import Provider
+from elanus.base.runtime.interfaces import Clock
+from elanus.functions.providers.aws_sigv4 import aws_signer
 from elanus.functions.providers.endpoint import API_KEY, Endpoint, Wanted, without_empty
 from elanus.functions.providers.google_account import google_signer
-from elanus.functions.providers.signature import aws_signer
+from elanus.functions.providers.retries import Provider
 from elanus.model.errors import RequestError
 from elanus.model.types import DataType
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from elanus.base.addresses import Address, parse_address
 from elanus.functions.parameters import Parameters
-from elanus.functions.providers.allowed import Allowance
-from elanus.functions.providers.calls import Provider
+from elanus.functions.providers.allowlist import Allowance
 from elanus.functions.providers.http import Post, Sign
+from elanus.functions.providers.retries import Provider
 from elanus.model.errors import RequestError
 
 API_KEY: Final = "apikey"

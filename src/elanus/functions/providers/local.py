@@ -18,8 +18,8 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.companion import CompanionProcess
-from elanus.base.doors import Doors
+from elanus.base.process.subprocess_rpc import CompanionProcess
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.errors import FunctionUnavailableError, RequestError
 
 EMBEDDINGS: Final = "elanus.embeddings"

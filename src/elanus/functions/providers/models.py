@@ -14,17 +14,17 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.doors import Compute, Doors
-from elanus.base.numbers import whole_number
-from elanus.base.weight import BYTE_US, run_weighed
+from elanus.base.parse_int import whole_number
+from elanus.base.runtime.interfaces import Compute, Doors
+from elanus.base.runtime.offload import BYTE_US, run_weighed
 from elanus.functions.parameters import Parameters
-from elanus.functions.providers import embedding, ranking
-from elanus.functions.providers.allowed import Allowance
-from elanus.functions.providers.answers import Scores, Vectors, as_scores, as_vectors, checked_scores, checked_vectors
-from elanus.functions.providers.calls import ProviderCalls, in_turns
+from elanus.functions.providers import embedding, rerank
+from elanus.functions.providers.allowlist import Allowance
 from elanus.functions.providers.endpoint import Wanted
-from elanus.functions.providers.kept import KeptQueries
 from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, LocalModels, Task
+from elanus.functions.providers.query_cache import KeptQueries
+from elanus.functions.providers.responses import Scores, Vectors, as_scores, as_vectors, checked_scores, checked_vectors
+from elanus.functions.providers.retries import ProviderCalls, in_turns
 from elanus.model.columns import NUMPY_DTYPES
 from elanus.model.errors import RequestError
 from elanus.model.schema import FieldSchema
@@ -32,7 +32,7 @@ from elanus.model.types import DataType
 
 LOCAL: Final = "local"
 EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
-RANKING_PROVIDERS: Final = (*ranking.FORMS, LOCAL)
+RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +165,7 @@ class Models:
         provider = ranking_provider(params)
         if provider == LOCAL:
             return RerankModel(self._here, BATCH, self._judge_here(params))
-        form = ranking.FORMS[provider](Wanted(provider, params, self._allowance))
+        form = rerank.FORMS[provider](Wanted(provider, params, self._allowance))
         endpoint = form.endpoint
 
         async def ask(query: str, texts: list[str]) -> Scores:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from elanus.base.companion import answer_messages
+from elanus.base.process.subprocess_rpc import answer_messages
 from elanus.functions.providers.local import EMBEDDINGS, RERANKERS, Task, Told, find_model
 
 

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from elanus.base.arrays import Floats32, Ints32, Ints64, Uints8
-from elanus.base.kernel import kernel, part
+from elanus.base.array_types import Floats32, Ints32, Ints64, Uints8
+from elanus.base.jit import kernel, part
 
 CODE_VALUES: Final = 256
 

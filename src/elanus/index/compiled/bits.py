@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from elanus.base.arrays import Floats32, Ints32, Ints64, Uints8, Uints64
-from elanus.base.kernel import kernel, part
+from elanus.base.array_types import Floats32, Ints32, Ints64, Uints8, Uints64
+from elanus.base.jit import kernel, part
 from elanus.index.compiled.heap import order, push
 
 

@@ -6,8 +6,8 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.arrays import Floats32, Uints8
-from elanus.base.kernel import kernel
+from elanus.base.array_types import Floats32, Uints8
+from elanus.base.jit import kernel
 
 BLOCK_CODES: Final = 1 << 18
 """Codes that the twin widens at once."""

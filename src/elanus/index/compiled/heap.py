@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from elanus.base.arrays import Floats32, Ints32
-from elanus.base.kernel import part
+from elanus.base.array_types import Floats32, Ints32
+from elanus.base.jit import part
 
 
 @part

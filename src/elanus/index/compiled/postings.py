@@ -30,8 +30,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from elanus.base.arrays import Floats32, Floats64, Ints32, Ints64, Uints8
-from elanus.base.kernel import kernel, part
+from elanus.base.array_types import Floats32, Floats64, Ints32, Ints64, Uints8
+from elanus.base.jit import kernel, part
 from elanus.index.compiled.heap import push
 
 BLOCK: Final = 128

@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
-from elanus.expr.indexed import Lookup
-from elanus.expr.tree import RowLeaf
+from elanus.expr.binding.bound_tree import RowLeaf
+from elanus.expr.execution.index_lookup import Lookup
 from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from elanus.index.file import Section, read_array, read_trailer_as, write_arrays
 from elanus.index.scalars.contract import Indexed, Path
-from elanus.index.scalars.values import packed, unpacked
+from elanus.index.scalars.extract import packed, unpacked
 from elanus.model.columns import Mask, Values
 from elanus.model.types import DataType
 

@@ -45,16 +45,24 @@ from elanus.model.schema import (
 )
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.contracts import CollectionView, Range
-from elanus.nodes.coordinator import describe
-from elanus.nodes.coordinator.aliases import Aliases
-from elanus.nodes.coordinator.alterations import altered, with_altered_field, with_dynamic_field, without_dynamic_field
-from elanus.nodes.coordinator.calls import confirmed, uninterrupted
-from elanus.nodes.coordinator.databases import Databases
-from elanus.nodes.coordinator.ddl import check_size, with_schema
-from elanus.nodes.coordinator.import_calls import ImportCalls
-from elanus.nodes.coordinator.indexes import Indexes, is_same_index
-from elanus.nodes.coordinator.intents import (
+from elanus.nodes.coordinator.api import describe
+from elanus.nodes.coordinator.api.aliases import Aliases
+from elanus.nodes.coordinator.api.databases import Databases
+from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.imports import ImportCalls
+from elanus.nodes.coordinator.api.indexes import Indexes, is_same_index
+from elanus.nodes.coordinator.api.loads import Loads
+from elanus.nodes.coordinator.api.resource_groups import ResourceGroups
+from elanus.nodes.coordinator.api.snapshot_exports import SnapshotExports
+from elanus.nodes.coordinator.backup.restores import new_vchannels
+from elanus.nodes.coordinator.metadata.alter import (
+    altered,
+    with_altered_field,
+    with_dynamic_field,
+    without_dynamic_field,
+)
+from elanus.nodes.coordinator.metadata.ddl import check_size, with_schema
+from elanus.nodes.coordinator.metadata.ddl_intents import (
     AlterSchema,
     CreateCollection,
     CreatePartition,
@@ -62,10 +70,7 @@ from elanus.nodes.coordinator.intents import (
     DropPartition,
     TruncateCollection,
 )
-from elanus.nodes.coordinator.loads import Loads
-from elanus.nodes.coordinator.resource_groups import ResourceGroups
-from elanus.nodes.coordinator.restores import new_vchannels
-from elanus.nodes.coordinator.snapshot_exports import SnapshotExports
+from elanus.nodes.protocols.contracts import CollectionView, Range
 from elanus.rows.schema import UNCLUSTERED_TYPES
 
 DESCRIPTION_PROPERTY: Final = "collection.description"

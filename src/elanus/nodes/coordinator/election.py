@@ -16,16 +16,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from elanus.base.doors import Job
 from elanus.base.errors import Action, ElanusError, if_possible
-from elanus.base.loops import Loop, Pace
-from elanus.base.scope import TaskScope
+from elanus.base.runtime.interfaces import Job
+from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.task_scope import TaskScope
 from elanus.meta.catalog import create, elected
 from elanus.meta.manifests import RecentHeads
 from elanus.meta.records import ELECTION, Election
 from elanus.meta.store import NO_LEASE, Delete, LeaseGoneError
-from elanus.nodes.coordinator.ground import Surroundings
-from elanus.nodes.coordinator.oracle import IdAllocator
+from elanus.nodes.coordinator.allocators import IdAllocator
+from elanus.nodes.coordinator.context import Surroundings
 from elanus.objects.paths import coordinator_of_lead
 
 RETRY_S: Final = 0.5

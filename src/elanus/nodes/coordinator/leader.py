@@ -12,8 +12,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from elanus.base.backoff import Backoff
-from elanus.base.doors import Tasks
 from elanus.base.errors import (
     PASSING,
     ElanusError,
@@ -22,32 +20,34 @@ from elanus.base.errors import (
     UnavailableError,
     UnforeseenError,
 )
-from elanus.base.faults import contained
-from elanus.base.loops import Loop, Pace
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.interfaces import Tasks
+from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.catalog import check_guards, create, elected, run, stored
 from elanus.meta.follow import follow
 from elanus.meta.records import SHARDS, Collection, CollectionState, Database, LoadRecord, ShardPointer
 from elanus.meta.store import Item, Snapshot
 from elanus.model.channel import pchannel_name, pchannel_of
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.nodes.active import NotLeadingError
-from elanus.nodes.coordinator.background import Background, BackgroundLimits
-from elanus.nodes.coordinator.catalog import Catalog
-from elanus.nodes.coordinator.channels import Channels
-from elanus.nodes.coordinator.collector import Collector
-from elanus.nodes.coordinator.ddl import ShardDdl
-from elanus.nodes.coordinator.definition_log import DefinitionLog
-from elanus.nodes.coordinator.disk_quotas import DiskQuotas
+from elanus.nodes.cluster.coordinator_client import NotLeadingError
+from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.coordinator.allocators import IdAllocator, TimestampOracle
+from elanus.nodes.coordinator.backup.file_pins import Keeping
+from elanus.nodes.coordinator.balance.channel_assignment import Channels
+from elanus.nodes.coordinator.balance.group_reconciler import GroupKeeper
+from elanus.nodes.coordinator.balance.placement import Placement
 from elanus.nodes.coordinator.election import Lead
-from elanus.nodes.coordinator.group_keeper import GroupKeeper
-from elanus.nodes.coordinator.imports import Imports
-from elanus.nodes.coordinator.keeping import Keeping
-from elanus.nodes.coordinator.oracle import IdAllocator, TimestampOracle
-from elanus.nodes.coordinator.placement import Placement
-from elanus.nodes.coordinator.snapshots import CatalogSnapshots
-from elanus.nodes.coordinator.workers import Workers
-from elanus.nodes.membership import Peers
-from elanus.nodes.spill import collect_expired
+from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
+from elanus.nodes.coordinator.jobs.garbage_collector import Collector
+from elanus.nodes.coordinator.jobs.imports import Imports
+from elanus.nodes.coordinator.jobs.scheduler import Background, BackgroundLimits
+from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapshots
+from elanus.nodes.coordinator.metadata.ddl import ShardDdl
+from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.protocols.spill import collect_expired
 from elanus.quotas.storage import StorageQuotas
 
 SETTLE_S: Final = 0.1

@@ -15,13 +15,13 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.doors import Doors
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import MIB
-from elanus.base.memory import release_memory
-from elanus.base.outcomes import gather_all
-from elanus.functions.computed import SchemaFunctions
+from elanus.base.process.malloc_tuning import release_memory
+from elanus.base.runtime.futures import gather_all
+from elanus.base.runtime.interfaces import Doors
 from elanus.functions.contract import Services
+from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.columns import Batch, Column, concatenate
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
@@ -31,17 +31,17 @@ from elanus.nodes.data.memory import TaskMemory
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
+from elanus.rows.defaults import as_keys, complete
 from elanus.rows.files import USED_IN_PLACE, CsvFormat, FilePiece, kind_of, pieces_of, row_count_max
-from elanus.rows.fill import as_keys, complete
 from elanus.rows.parquet import READERS_MAX
 from elanus.rows.routing import hashed_partitions, shards_of
 from elanus.rows.rules import RowRules
-from elanus.rows.sent import sent_columns
+from elanus.rows.validate_request import sent_columns
 from elanus.segment.deletes import never
-from elanus.segment.files import SegmentData
-from elanus.segment.keys import sort_order
+from elanus.segment.formats.files import SegmentData
+from elanus.segment.formats.storage import SegmentPlace, write_segment
 from elanus.segment.merge import OrderedRows
-from elanus.segment.storage import SegmentPlace, write_segment
+from elanus.segment.pk_index import sort_order
 
 BUFFER_BYTES_MAX: Final = 512 * MIB
 """Rows that wait for their segments; where there is little memory, one of `MEMORY_PARTS` of it."""

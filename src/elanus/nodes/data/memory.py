@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from elanus.base.doors import Clock
 from elanus.base.errors import TooLargeError
 from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Clock
 
 SHARE_MAX: Final = 0.8
 """Of the memory that the process may use: what tasks leave is for searches and writes."""

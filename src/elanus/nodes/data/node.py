@@ -3,7 +3,7 @@
 Stateless: a task names its inputs, reads them from the object store, writes files under names that contain the task's
 token, and answers with their entries. Nothing it writes is visible until the coordinator commits it; what a killed or
 superseded task wrote is garbage that no manifest names. One long task and one short one run at a time
-(`nodes/effort.py`), on the background pool, and only with room in memory (`memory.py`).
+(`nodes/task_cost.py`), on the background pool, and only with room in memory (`memory.py`).
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from dataclasses import replace
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.doors import Doors
 from elanus.base.errors import check
-from elanus.base.memory import release_memory
-from elanus.functions.computed import SchemaFunctions
+from elanus.base.process.malloc_tuning import release_memory
+from elanus.base.runtime.interfaces import Doors
 from elanus.functions.contract import Services
+from elanus.functions.schema_functions import SchemaFunctions
+from elanus.index.columns.vector_arrays import MultiVectors
 from elanus.index.contract import Bytes, ResolvedIndex
 from elanus.index.declaration import DENSE_TYPES
-from elanus.index.multi import MultiVectors
 from elanus.index.registry import build, build_scalar, file_version, find_index_type, resolve
 from elanus.index.vectors import OwnVectors, as_float32
 from elanus.model.channel import Position
@@ -31,21 +31,21 @@ from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.model.types import DataType
-from elanus.nodes.contracts import BuildTask, CompactTask
-from elanus.nodes.data.dealing import Share, shares_of
 from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
-from elanus.nodes.effort import build_bytes, build_s, is_short, merge_bytes, merge_s
+from elanus.nodes.data.split_output import Share, shares_of
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask
+from elanus.nodes.task_cost import build_bytes, build_s, is_short, merge_bytes, merge_s
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_own, write_file
 from elanus.objects.store import ObjectStore
 from elanus.rows.structs import counting_part
-from elanus.segment.files import ScalarFile, open_vectors
+from elanus.segment.formats.files import ScalarFile, open_vectors
+from elanus.segment.formats.storage import SegmentPlace, fold_deletes, open_segment, read_texts, write_segment
+from elanus.segment.formats.text_files import PlacedTexts
 from elanus.segment.merge import OrderedRows, merged_rows
 from elanus.segment.reader import missing_column
 from elanus.segment.sealed import SealedSegment
-from elanus.segment.storage import SegmentPlace, fold_deletes, open_segment, read_texts, write_segment
-from elanus.segment.texts import PlacedTexts
 
 
 class DataNode:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.access.decide import Rights
+from elanus.access.authorize import Rights
 from elanus.access.policy import Policy
-from elanus.base.doors import Clock
 from elanus.base.errors import PASSING, Action, ElanusError, UnavailableError
-from elanus.nodes.contracts import UNHEARD_S_MAX, Coordinator
+from elanus.base.runtime.interfaces import Clock
+from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, Coordinator
 
 ASK_S: Final = 2.0
 """How often the coordinator is asked."""

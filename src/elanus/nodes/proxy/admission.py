@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from elanus.base.doors import Clock
 from elanus.base.errors import ElanusError, ReplyLostError, UnavailableError
 from elanus.base.limits import MIB, NAME_LENGTH_MAX
+from elanus.base.runtime.interfaces import Clock
 from elanus.model.errors import DeniedError
 from elanus.model.requests import (
     CollectionRequest,
@@ -22,9 +22,9 @@ from elanus.model.requests import (
     SearchRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE, DEFAULT_PARTITION
-from elanus.nodes.contracts import WHOLE_LIMIT, Restriction
+from elanus.nodes.protocols.contracts import WHOLE_LIMIT, Restriction
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.quotas.errors import DiskQuotaError, RateLimitError
 from elanus.quotas.limiter import Limiter, RateLimit
 from elanus.quotas.rates import LIMITING, LevelRates, Quota, QuotaLevel, QuotaLimits, rate_of_property

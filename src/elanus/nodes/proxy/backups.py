@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.doors import Doors
+from elanus.base.runtime.interfaces import Doors
 from elanus.model.errors import BadParameterError
-from elanus.nodes.backup_contracts import (
+from elanus.nodes.protocols.backup import (
     PIECE_BYTES_MAX,
     KeptMoment,
     NewFile,
@@ -16,7 +16,7 @@ from elanus.nodes.backup_contracts import (
     RestoreDraft,
     RestoreRequest,
 )
-from elanus.nodes.contracts import Coordinator
+from elanus.nodes.protocols.contracts import Coordinator
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectNotFoundError, ObjectStore, is_key, size_of

@@ -12,8 +12,8 @@ from typing import Final
 from elanus.functions.contract import Services
 from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.nodes.contracts import Coordinator
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.proxy.collection_info import CollectionEntry
 
 COLLECTION_COUNT_MAX: Final = 4096
 

@@ -8,14 +8,14 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from elanus.access.decide import Rights
+from elanus.access.authorize import Rights
 from elanus.access.policy import Policy
-from elanus.base.doors import Doors
 from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Doors
 from elanus.functions.changes import with_changed_function
-from elanus.functions.computed import SchemaFunctions
 from elanus.functions.contract import Services
 from elanus.functions.schema_changes import changed_schema
+from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.errors import (
     BadParameterError,
     CollectionNotFoundError,
@@ -66,18 +66,18 @@ from elanus.model.requests import (
 from elanus.model.schema import DEFAULT_DATABASE, DEFAULT_PARTITION
 from elanus.model.schema_changes import AddFunctionField, ChangeSchemaRequest
 from elanus.model.types import LoadStatus
-from elanus.nodes.contracts import DENIABLE, DENIAL_PROPERTY, Coordinator, Restriction, Streaming, denials
+from elanus.nodes.protocols.contracts import DENIABLE, DENIAL_PROPERTY, Coordinator, Restriction, Streaming, denials
 from elanus.nodes.proxy.access import KnownAccess
 from elanus.nodes.proxy.admission import CallAdmission, is_denied
 from elanus.nodes.proxy.backups import StoredFiles
 from elanus.nodes.proxy.cache import CollectionCache
-from elanus.nodes.proxy.definitions.access import AccessCalls
-from elanus.nodes.proxy.definitions.creation import checked_creation
-from elanus.nodes.proxy.definitions.imports import ImportCalls
-from elanus.nodes.proxy.definitions.indexes import checked_change, checked_index
-from elanus.nodes.proxy.definitions.isolation import check_isolation_change
-from elanus.nodes.proxy.definitions.loads import check_load_fields
-from elanus.nodes.proxy.definitions.names import (
+from elanus.nodes.proxy.ddl.access import AccessCalls
+from elanus.nodes.proxy.ddl.creation import checked_creation
+from elanus.nodes.proxy.ddl.imports import ImportCalls
+from elanus.nodes.proxy.ddl.indexes import checked_change, checked_index
+from elanus.nodes.proxy.ddl.isolation import check_isolation_change
+from elanus.nodes.proxy.ddl.loads import check_load_fields
+from elanus.nodes.proxy.ddl.names import (
     check_alias,
     check_collection,
     check_collection_name,
@@ -85,23 +85,23 @@ from elanus.nodes.proxy.definitions.names import (
     check_partition_name,
     collection_name_fault,
 )
-from elanus.nodes.proxy.definitions.properties import (
+from elanus.nodes.proxy.ddl.properties import (
     check_alteration,
     check_any_properties,
     check_change,
     check_ciphers_stay,
     check_field_alteration,
 )
-from elanus.nodes.proxy.definitions.resource_groups import ResourceGroupCalls
-from elanus.nodes.proxy.definitions.snapshots import SnapshotCalls
+from elanus.nodes.proxy.ddl.resource_groups import ResourceGroupCalls
+from elanus.nodes.proxy.ddl.snapshots import SnapshotCalls
 from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
-from elanus.nodes.proxy.reads.range_pages import RangePageReader, asks_for_range_page
+from elanus.nodes.proxy.reads.legacy_iterator import RangePageReader, asks_for_range_page
+from elanus.nodes.proxy.reads.prepared_search import RepeatedSearches
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.reads.repeated import RepeatedSearches
-from elanus.nodes.proxy.reads.search_pages import PageReader, asks_for_page
-from elanus.nodes.proxy.routes import PATIENCE_S, Routes
+from elanus.nodes.proxy.reads.search_iterator import PageReader, asks_for_page
+from elanus.nodes.proxy.shard_router import PATIENCE_S, Routes
 from elanus.nodes.proxy.writes.flush import Flushes
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.upsert import Upserter
@@ -110,8 +110,8 @@ from elanus.objects.store import ObjectStore
 from elanus.quotas.errors import DiskQuotaError
 from elanus.quotas.rates import NO_LIMITS, Quota, QuotaLimits
 from elanus.quotas.storage import StoredSize
-from elanus.rows.forms import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
 from elanus.rows.schema import checked_added_field
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
 
 R = TypeVar("R", bound=Request)
 

@@ -21,15 +21,15 @@ from weakref import WeakSet, WeakValueDictionary
 import numpy as np
 from msgspec.structs import replace
 
-from elanus.base.doors import Doors, Job
+from elanus.base.chunked_numpy import copied
 from elanus.base.errors import UnavailableError, if_possible
-from elanus.base.pieces import copied
-from elanus.base.weight import HIT_US, LoopTime, run_weighed
+from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.offload import HIT_US, LoopTime, run_weighed
 from elanus.index.contract import VectorIndex
-from elanus.index.interim import build_codes
 from elanus.index.registry import is_readable, is_scalar, lives_on_disk, load_scalar
 from elanus.index.registry import load as load_index
 from elanus.index.scalars.contract import ScalarIndex
+from elanus.index.scan.interim import build_codes
 from elanus.index.vectors import Vectors
 from elanus.model.errors import DeletesBehindError, SchemaChangedError, SegmentNotFoundError
 from elanus.model.index import Warmup
@@ -37,26 +37,26 @@ from elanus.model.reads import Found, Hits, ShardRead
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import Metric
-from elanus.nodes.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
-from elanus.nodes.read_contracts import ReadAnswer, SegmentReads, asked_each
-from elanus.nodes.repeats import RecentDeletes, Refusal, SegmentRepeat
-from elanus.nodes.terms import HighestTerm
+from elanus.nodes.cluster.term_fence import HighestTerm
+from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
+from elanus.nodes.protocols.prepared_search import RecentDeletes, Refusal, SegmentRepeat
+from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked_each
 from elanus.objects.checksums import open_local
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import Execution, merged_on_node
-from elanus.search.found import merged
-from elanus.search.lanes import Lanes
-from elanus.search.reduce import merging_us
-from elanus.search.repeat import Ready, SearchAgain, SegmentsAgain
-from elanus.search.terms import weighed_alone
-from elanus.segment.decoded import DecodedMemory
+from elanus.search.fulltext.bm25_stats import weighed_alone
+from elanus.search.merging.query_results import merged
+from elanus.search.merging.reduce import merging_us
+from elanus.search.parallel import Lanes
+from elanus.search.prepared import Ready, SearchAgain, SegmentsAgain
+from elanus.segment.cache.column_cache import DecodedMemory
+from elanus.segment.cache.file_cache import NearFile, Shelf, ShelvedFiles
 from elanus.segment.deletes import Deletes, concatenate_deletes
-from elanus.segment.footprint import footprint
-from elanus.segment.interim import built_head
+from elanus.segment.formats.storage import fold_deletes, load_segment
+from elanus.segment.interim_index import built_head
+from elanus.segment.memory_estimate import footprint
 from elanus.segment.reader import Visibility
 from elanus.segment.sealed import BuiltScalar, SealedSegment
-from elanus.segment.shelf import NearFile, Shelf, ShelvedFiles
-from elanus.segment.storage import fold_deletes, load_segment
 
 R = TypeVar("R")
 

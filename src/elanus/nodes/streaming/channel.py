@@ -36,7 +36,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import numpy as np
 
-from elanus.base.doors import Doors, Job
 from elanus.base.errors import (
     PASSING,
     DiskFullError,
@@ -52,8 +51,9 @@ from elanus.base.limits import (
     PENDING_WRITE_BYTES_MAX,
     PENDING_WRITES_MAX,
 )
-from elanus.base.outcomes import open_outcome, settle
-from elanus.base.weight import BYTE_US, INLINE_US_MAX, run_weighed
+from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_weighed
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import (
     ChannelNotAvailableError,
@@ -61,7 +61,7 @@ from elanus.model.errors import (
     SchemaChangedError,
     WriteConflictError,
 )
-from elanus.model.records import (
+from elanus.model.wal_records import (
     ChangeKind,
     ChangeRecord,
     Definition,
@@ -70,10 +70,10 @@ from elanus.model.records import (
     ShardChange,
     WriteRecord,
 )
-from elanus.nodes.contracts import Coordinator, ShardWrite, WriteReply
-from elanus.nodes.streaming.guards import TouchedKeys
+from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.shard import Shard
-from elanus.nodes.streaming.stamps import Stamps
+from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.segment.growing import TAKEN_BYTE_US
 from elanus.wal.log import LogWriter
 from elanus.wal.records import encode_record

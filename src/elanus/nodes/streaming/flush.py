@@ -25,25 +25,25 @@ from dataclasses import dataclass
 import msgspec
 import numpy as np
 
-from elanus.base.doors import Doors
 from elanus.base.errors import FencedError
-from elanus.base.weight import HIT_US, run_weighed
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.offload import HIT_US, run_weighed
 from elanus.meta.manifests import Committed, Edit, Manifests, RecentHeads, Refused, ShardEdit
 from elanus.meta.store import Compare, MetaStore
 from elanus.model.channel import Position
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, Manifest, SegmentEntry
 from elanus.model.timestamp import compose
-from elanus.nodes.contracts import Coordinator
+from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.streaming.shard import Shard
 from elanus.objects import paths
 from elanus.objects.checksums import write_file
 from elanus.objects.paths import Right
 from elanus.objects.store import ObjectStore
 from elanus.segment.deletes import Deletes, concatenate_deletes, encode_deletes
+from elanus.segment.formats.storage import SegmentPlace, write_segment
 from elanus.segment.growing import GrowingReader
 from elanus.segment.merge import sealed_rows
-from elanus.segment.storage import SegmentPlace, write_segment
 
 
 @dataclass(frozen=True, slots=True)

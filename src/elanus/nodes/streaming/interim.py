@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from elanus.base.doors import Doors
 from elanus.base.errors import OverloadedError
-from elanus.base.events import Events
-from elanus.index.scored import ScoredVectors
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.telemetry.events import Events
+from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.vectors import Vectors
 from elanus.model.reads import VectorQuery
 from elanus.model.types import Metric
 from elanus.segment.growing import GrowingReader
-from elanus.segment.interim import InterimHeads, built_head
+from elanus.segment.interim_index import InterimHeads, built_head
 
 
 class InterimBuilds:

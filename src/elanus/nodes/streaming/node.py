@@ -27,11 +27,11 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import Action, ElanusError, FencedError, OverloadedError, UnavailableError
-from elanus.base.events import Events
-from elanus.base.faults import contained
 from elanus.base.limits import MIB
-from elanus.base.memory import release_memory
-from elanus.base.weight import LoopTime
+from elanus.base.process.malloc_tuning import release_memory
+from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.offload import LoopTime
+from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import Stored, advance_replay, fetch, fetch_all, fetch_channel, owns, run
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import (
@@ -50,23 +50,31 @@ from elanus.meta.store import Compare, Transaction
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError, UnsupportedError
 from elanus.model.reads import Found, Hits, ShardRead
-from elanus.model.records import Definition, ShardChange
 from elanus.model.segment import Manifest
-from elanus.nodes.contracts import Coordinator, FlushReply, Query, ShardStatus, ShardTarget, ShardWrite, WriteReply
-from elanus.nodes.read_contracts import ReadAnswer, ShardReads, answers
-from elanus.nodes.repeats import Refusal, ShardRepeat
-from elanus.nodes.streaming.asking import Asking, Together
+from elanus.model.wal_records import Definition, ShardChange
+from elanus.nodes.cluster.term_fence import HighestTerm
+from elanus.nodes.protocols.contracts import (
+    Coordinator,
+    FlushReply,
+    Query,
+    ShardStatus,
+    ShardTarget,
+    ShardWrite,
+    WriteReply,
+)
+from elanus.nodes.protocols.prepared_search import Refusal, ShardRepeat
+from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, answers
+from elanus.nodes.streaming.backpressure import Room
 from elanus.nodes.streaming.channel import DEFINITIONS_KEPT_MAX, Channel
-from elanus.nodes.streaming.delegate import Delegator, Evidence
+from elanus.nodes.streaming.delegator import Delegator, Evidence
 from elanus.nodes.streaming.flush import Flusher, Storage, replay_position
-from elanus.nodes.streaming.follow import Following
+from elanus.nodes.streaming.follower import Following
 from elanus.nodes.streaming.interim import InterimBuilds
-from elanus.nodes.streaming.repeat import Searchers, shard_again
-from elanus.nodes.streaming.room import Room
+from elanus.nodes.streaming.prepared_search import Searchers, shard_again
+from elanus.nodes.streaming.query_batching import Asking, Together
 from elanus.nodes.streaming.shard import Shard
-from elanus.nodes.terms import HighestTerm
 from elanus.search.execute import Execution
-from elanus.search.repeat import Ready
+from elanus.search.prepared import Ready
 from elanus.wal.log import Log, SharedLog
 from elanus.wal.records import decode_record
 

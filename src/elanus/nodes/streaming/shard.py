@@ -28,12 +28,12 @@ from elanus.model.channel import Position
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError
 from elanus.model.reads import ANY_SCHEMA, ShardRead
-from elanus.model.records import ChangeKind, ChangeRecord, ShardChange, WriteRecord
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest
-from elanus.nodes.contracts import ShardStatus, ShardTarget
-from elanus.search.nearness import SegmentRegions
+from elanus.model.wal_records import ChangeKind, ChangeRecord, ShardChange, WriteRecord
+from elanus.nodes.protocols.contracts import ShardStatus, ShardTarget
 from elanus.search.pruning import SegmentRanges
+from elanus.search.vector_pruning import SegmentRegions
 from elanus.segment.deletes import DeleteLog, Deletes
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import filled_in

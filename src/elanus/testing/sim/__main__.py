@@ -17,11 +17,11 @@ from functools import partial
 from itertools import count, islice
 from typing import Final
 
-from elanus.testing.sim.apart import apart, settle
-from elanus.testing.sim.hunt import Shrinker, kind_of, regression_test
+from elanus.testing.sim.forked import apart, settle
 from elanus.testing.sim.plan import SHAPES, plan_of
 from elanus.testing.sim.report import Tally
 from elanus.testing.sim.run import Outcome, play
+from elanus.testing.sim.seed_search import Shrinker, kind_of, regression_test
 
 FIXED: Final = {"PYTHONHASHSEED": "0", "OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", "ARROW_IO_THREADS": "1"}
 _FAILED: Final = 1

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.doors import Doors
 from elanus.base.limits import KIB
-from elanus.testing.hostile_broker import HostileBroker, StoredTopics, Trouble
+from elanus.base.runtime.interfaces import Doors
+from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.trace import Trace
-from elanus.wal.broker import BrokerLog
+from elanus.wal.mq.log import BrokerLog
 
 DELAY_S: Final = 0.01
 MESSAGE_BYTES_MAX: Final = 2 * KIB

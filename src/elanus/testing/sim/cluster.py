@@ -14,10 +14,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from elanus.access.decide import Rights
-from elanus.app.cluster import ClusterProcess
-from elanus.app.roles import Footing, MakeRoles, Roles
-from elanus.app.settings import (
+from elanus.access.authorize import Rights
+from elanus.app.config.settings import (
     AccessSettings,
     ClusterSettings,
     CompactionSettings,
@@ -25,15 +23,17 @@ from elanus.app.settings import (
     SegmentSettings,
     Settings,
 )
+from elanus.app.distributed.member import ClusterProcess
+from elanus.app.server.roles import Footing, MakeRoles, Roles
 from elanus.base.errors import Action, ElanusError, UnavailableError
-from elanus.base.events import Event, Events, Level
+from elanus.base.telemetry.events import Event, Events, Level
 from elanus.meta.records import ELECTION, PCHANNELS, Pchannel, decode, node_key, owner_key
 from elanus.meta.store import WatchBatch
 from elanus.model.channel import Position, pchannel_name, pchannel_of
 from elanus.model.reads import Found, ShardRead
-from elanus.nodes.contracts import Frontend, ShardStatus
+from elanus.nodes.protocols.contracts import Frontend, ShardStatus
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.testing.composition import World
+from elanus.testing.harness.standalone import World
 from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog
 from elanus.testing.invariants import check_all
 from elanus.testing.sim.broker import SimBroker
@@ -42,11 +42,11 @@ from elanus.testing.sim.etcd import MetaServer
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.meta import MetaClient
 from elanus.testing.sim.network import Network, SimTransport
-from elanus.testing.sim.onlooker import Onlooker
+from elanus.testing.sim.online_checks import Onlooker
 from elanus.testing.sim.plan import CLUSTER_MACHINES, Plan
 from elanus.testing.sim.trace import Trace
 from elanus.wal.log import Log
-from elanus.wal.objects import ObjectLog
+from elanus.wal.object_store.log import ObjectLog
 
 DOWN_S_MAX: Final = 0.5
 LEAVE_S_MAX: Final = 3.0

@@ -7,11 +7,11 @@ import random
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from elanus.base.doors import Doors
 from elanus.base.errors import DiskFullError, StorageError
-from elanus.base.tasks import LoopTasks
-from elanus.testing.clock import EPOCH_MS, SeededRandom
-from elanus.testing.disk import ForgettingDisk, Point
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.tasks import LoopTasks
+from elanus.testing.fakes.disk import ForgettingDisk, Point
+from elanus.testing.fakes.virtual_time import EPOCH_MS, SeededRandom
 from elanus.testing.sim.loop import Life, current_life, nap
 from elanus.testing.sim.trace import Trace
 

@@ -30,7 +30,7 @@ from enum import IntEnum
 from types import TracebackType
 from typing import Any, Final
 
-from elanus.testing.clock import Deadlock
+from elanus.testing.fakes.virtual_time import Deadlock
 
 _TASKS_BEFORE_SWEEP: Final = 64
 

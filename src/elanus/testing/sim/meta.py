@@ -14,8 +14,8 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Final, cast
 
-from elanus.base.doors import Doors
 from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.etcd import EtcdMetaStore
 from elanus.meta.store import (
     Compare,

@@ -20,8 +20,8 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from elanus.base.errors import ElanusError, InvariantError, ReplyLostError, UnavailableError
-from elanus.nodes.codec import RoleCall, decode_error, encode_error, methods
-from elanus.nodes.traits import Effect
+from elanus.nodes.protocols.call_traits import Effect
+from elanus.nodes.protocols.codec import RoleCall, decode_error, encode_error, methods
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import Life, State, current_life
 from elanus.testing.sim.trace import Trace

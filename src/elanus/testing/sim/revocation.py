@@ -16,7 +16,7 @@ from elanus.access.grants import ChangeWideGrant
 from elanus.access.policy import Role, User
 from elanus.access.restore import PolicyChange
 from elanus.base.errors import ElanusError
-from elanus.nodes.contracts import UNHEARD_S_MAX
+from elanus.nodes.protocols.contracts import UNHEARD_S_MAX
 from elanus.testing.history import BrokenPromise
 from elanus.testing.sim.run import MakeShape, Outcome
 from elanus.testing.sim.scenario import VirtualCluster, simulate

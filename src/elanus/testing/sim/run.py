@@ -22,25 +22,25 @@ import msgspec
 import pyarrow as pa
 from threadpoolctl import threadpool_limits
 
-from elanus.app.roles import Footing, MakeRoles, Roles
+from elanus.app.server.roles import Footing, MakeRoles, Roles
 from elanus.base.errors import Action, ElanusError
-from elanus.index.kernels import initialize_thread
-from elanus.nodes.contracts import Frontend
+from elanus.index.scan.faiss_kernels import initialize_thread
+from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.election import Lead
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
-from elanus.nodes.membership import Peers
-from elanus.nodes.streaming.delegate import BOUNDED_STALENESS_S
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S
 from elanus.testing.client import Client
-from elanus.testing.clock import Deadlock
+from elanus.testing.fakes.virtual_time import Deadlock
 from elanus.testing.history import BrokenPromise
 from elanus.testing.sim.cluster import Cluster
+from elanus.testing.sim.conflict_workload import Rival
 from elanus.testing.sim.faults import Injector, Machines
 from elanus.testing.sim.hosts import Host
-from elanus.testing.sim.linear import ClientHistory, check
+from elanus.testing.sim.linearizability import ClientHistory, check
 from elanus.testing.sim.loop import Crashed, SimLoop, nap
 from elanus.testing.sim.network import Network, SimTransport
 from elanus.testing.sim.plan import LASTS_S, Plan
-from elanus.testing.sim.rivals import Rival
 from elanus.testing.sim.standalone import Standalone
 from elanus.testing.sim.trace import Trace
 from elanus.testing.sim.workload import FIELDS, MAIN, PARTITIONS, Definer, NoAnswer, Record, Score, Worker

@@ -15,11 +15,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, cast
 
-from elanus.access.decide import Rights
-from elanus.base.doors import Doors
+from elanus.access.authorize import Rights
 from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Doors
 from elanus.meta.store import Delete, MetaStore
-from elanus.nodes.contracts import Frontend
+from elanus.nodes.protocols.contracts import Frontend
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore
 from elanus.testing.sim.bucket import BucketClient
@@ -28,7 +28,7 @@ from elanus.testing.sim.faults import Fault
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import State
 from elanus.testing.sim.meta import MetaClient
-from elanus.testing.sim.onlooker import OPERATOR
+from elanus.testing.sim.online_checks import OPERATOR
 from elanus.testing.sim.plan import Plan
 from elanus.testing.sim.run import ClientSite, MakeShape, Outcome, Run, play_steps
 from elanus.testing.sim.workload import Load

@@ -12,19 +12,19 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from elanus.app.mirror import MirrorRoles
-from elanus.app.roles import Footing, MakeRoles, Roles
-from elanus.base.doors import Doors
+from elanus.app.prefork.read_worker import MirrorRoles
+from elanus.app.server.roles import Footing, MakeRoles, Roles
 from elanus.base.errors import Action, ElanusError, UnavailableError
-from elanus.base.events import Events, Level, discard
-from elanus.nodes.contracts import Frontend
-from elanus.nodes.mirror import OriginLog, OriginMeta
-from elanus.nodes.origin import Origin
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.telemetry.events import Events, Level, discard
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.nodes.read_workers.protocol import Origin
+from elanus.nodes.read_workers.worker import OriginLog, OriginMeta
 from elanus.objects.posix import open_posix
-from elanus.testing.composition import VirtualGround, World
+from elanus.testing.harness.options import Options
+from elanus.testing.harness.standalone import VirtualGround, World
 from elanus.testing.history import LogHistory, ObjectHistory
 from elanus.testing.invariants import check_all
-from elanus.testing.parts import Options
 from elanus.testing.sim.broker import SimBroker
 from elanus.testing.sim.bucket import Bucket
 from elanus.testing.sim.etcd import MetaServer

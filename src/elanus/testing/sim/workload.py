@@ -24,10 +24,10 @@ from elanus.model.errors import CollectionNotFoundError
 from elanus.model.requests import Consistency, ListCollectionsRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.contracts import Frontend
+from elanus.nodes.protocols.contracts import Frontend
 from elanus.testing.client import ID, VALUE, VECTOR, Client, Row
 from elanus.testing.history import BrokenPromise
-from elanus.testing.sim.linear import ClientHistory, Read, Write
+from elanus.testing.sim.linearizability import ClientHistory, Read, Write
 from elanus.testing.sim.trace import Trace
 
 R = TypeVar("R")

@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from elanus.base.arrays import Ints64, Uints8, Uints16, Uints32
-from elanus.base.kernel import kernel, part
-from elanus.base.pieces import distinct, repeated
+from elanus.base.array_types import Ints64, Uints8, Uints16, Uints32
+from elanus.base.chunked_numpy import distinct, repeated
+from elanus.base.jit import kernel, part
 
 _SEARCH_COST: Final = 32
 """Of finding a text among others, as looking at one costs 1."""

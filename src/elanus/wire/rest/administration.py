@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from elanus.model.requests import CollectionRequest
-from elanus.wire.encode import SEGMENT_LEVEL
+from elanus.wire.convert.encode import SEGMENT_LEVEL
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest import imports
 from elanus.wire.rest.caller import RestCaller

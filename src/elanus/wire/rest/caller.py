@@ -8,9 +8,9 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from elanus.base.doors import Compute
 from elanus.base.errors import Action, ElanusError
-from elanus.base.weight import run_weighed
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_weighed
 
 T = TypeVar("T")
 JSON_BYTE_US: Final = 0.02

@@ -9,7 +9,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.index.multi import padded_lists
+from elanus.index.columns.vector_arrays import padded_lists
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import (
@@ -29,7 +29,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.rows.written import vector_list, vectors
+from elanus.rows.from_json import vector_list, vectors
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest.caller import BadFormatError, BadKeyError, MissingError, RestAnswer, RestCaller
 from elanus.wire.rest.facets import buckets_answer, levels_of

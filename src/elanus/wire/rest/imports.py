@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-from elanus.base.numbers import whole_number
+from elanus.base.parse_int import whole_number
 from elanus.model.errors import ImportFailedError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
 from elanus.wire.rest import bodies as b

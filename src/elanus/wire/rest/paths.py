@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from elanus.model.errors import UnsupportedError
 from elanus.wire.rest import bodies as b
-from elanus.wire.rest import definitions as d
+from elanus.wire.rest import ddl as d
 from elanus.wire.rest import entities as e
 from elanus.wire.rest import schema_changes as s
 from elanus.wire.rest.administration import ADMINISTRATION, Answering

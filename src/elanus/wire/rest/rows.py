@@ -16,7 +16,7 @@ from elanus.model.elements import FLOAT_BYTES, filled, given, given_vectors
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema
 from elanus.model.types import DataType
-from elanus.rows import written
+from elanus.rows import from_json
 from elanus.wire.rest.caller import UnwritableRowsError
 
 _ELEMENTS: Final = {
@@ -38,8 +38,8 @@ def columns_of(
 ) -> tuple[IncomingField, ...]:
     """See `rows.written`. UnwritableRowsError."""
     try:
-        return written.columns_of(schema, rows, partial=partial)
-    except written.WrittenValueError as error:
+        return from_json.columns_of(schema, rows, partial=partial)
+    except from_json.WrittenValueError as error:
         raise UnwritableRowsError(error.message) from error
 
 
@@ -147,5 +147,5 @@ def shortest(values: Any) -> list[Any]:
 
 
 def _sparse_object(row: bytes) -> dict[str, float]:
-    entries = np.frombuffer(row, written.SPARSE_ENTRY)
+    entries = np.frombuffer(row, from_json.SPARSE_ENTRY)
     return dict(zip(map(str, entries["index"].tolist()), shortest(entries["value"]), strict=True))

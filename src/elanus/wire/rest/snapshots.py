@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from elanus.base.numbers import whole_number
+from elanus.base.parse_int import whole_number
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import (

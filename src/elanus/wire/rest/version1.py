@@ -10,7 +10,7 @@ import msgspec
 from elanus.model.errors import BadParameterError, CollectionNotFoundError
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.wire.rest import bodies as b
-from elanus.wire.rest import definitions as d
+from elanus.wire.rest import ddl as d
 from elanus.wire.rest import entities as e
 from elanus.wire.rest.administration import Answering
 from elanus.wire.rest.caller import RestAnswer, RestCaller

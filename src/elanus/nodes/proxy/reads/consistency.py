@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from elanus.model.requests import Consistency
 from elanus.model.timestamp import COUNTER_BITS
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 
 _LITERAL_MIN: Final = 1 << COUNTER_BITS
 """Smaller values are signs (0 strong, 1 eventually, 2 bounded), not times."""

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 import numpy as np
 
-from elanus.base.weight import run_weighed
+from elanus.base.runtime.offload import run_weighed
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, UnsupportedError
 from elanus.model.reads import Aggregate, Grouping, Hits, OrderKey
@@ -28,16 +28,16 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.grouping import GROUPED_TYPES, grouping_by
 from elanus.nodes.proxy.reads.ordering import ORDERED_TYPES
 from elanus.nodes.proxy.reads.outputs import empty_column
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, check_grouped, search_plan
-from elanus.nodes.proxy.routes import Routes
-from elanus.rows.forms import TimeForm, shown
-from elanus.search.buckets import COUNT_ID, SCORE_ID, BoundLevel, buckets_of, metric_id
-from elanus.search.reduce import merging_us, queries_of
+from elanus.nodes.proxy.shard_router import Routes
+from elanus.rows.time_and_geometry import TimeForm, shown
+from elanus.search.merging.facets import COUNT_ID, SCORE_ID, BoundLevel, buckets_of, metric_id
+from elanus.search.merging.reduce import merging_us, queries_of
 
 LEVEL_COUNT_MAX: Final = 4
 KEY_COUNT_MAX: Final = 10

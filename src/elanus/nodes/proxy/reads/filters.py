@@ -11,15 +11,15 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from elanus.base.doors import Compute
-from elanus.base.pieces import distinct
+from elanus.base.chunked_numpy import distinct
+from elanus.base.runtime.interfaces import Compute
+from elanus.expr.binding.bound_tree import Always, Filter
 from elanus.expr.errors import FilterError, UnknownFunctionError
 from elanus.expr.filters import named_values, parse_filter, parse_weighed
-from elanus.expr.tree import Always, Filter
 from elanus.model.columns import Column, Values
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.schema import DYNAMIC_FIELD_NAME
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.search_plan import SearchPlan
 from elanus.rows.routing import hashed_partitions, numbered_partitions
 

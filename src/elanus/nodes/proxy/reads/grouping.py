@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from elanus.expr.binding.bound_tree import Exists
 from elanus.expr.errors import FilterError
 from elanus.expr.filters import parse_filter
-from elanus.expr.tree import Exists
 from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
 from elanus.model.reads import Grouping, Hits
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.nodes.proxy.entry import CollectionEntry
-from elanus.rows.forms import TimeForm, shown
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.rows.time_and_geometry import TimeForm, shown
 
 GROUP_SIZE_MAX: Final = 10
 _TYPES: Final = {"Bool", "Int8", "Int16", "Int32", "Int64", "VarChar"}

@@ -15,9 +15,9 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.doors import Compute
+from elanus.base.chunked_numpy import repeated
 from elanus.base.errors import Action, ElanusError
-from elanus.base.pieces import repeated
+from elanus.base.runtime.interfaces import Compute
 from elanus.model.columns import Column, to_arrow
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import FieldHighlights, HybridSearchRequest, SearchReply, SearchRequest
@@ -25,9 +25,9 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, FunctionType
 from elanus.nodes.proxy.reads.search_plan import words_wanted
 from elanus.text.fields import analysis_waits, field_analyzer, several_analyzers
+from elanus.text.grpc_tokenizer import run_analysis
 from elanus.text.highlight import Highlighting, highlighting, marked
 from elanus.text.matching import some_words
-from elanus.text.remote import run_analysis
 from elanus.text.tokens import Tokens
 
 AnySearch = TypeVar("AnySearch", SearchRequest, HybridSearchRequest)

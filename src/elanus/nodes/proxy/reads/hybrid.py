@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from elanus.base.limits import TOP_K_MAX
-from elanus.base.weight import run_weighed
+from elanus.base.runtime.offload import run_weighed
 from elanus.functions.chains import Stage, merging_chain
 from elanus.functions.rankers import AVERAGE, MAX, SUM, AnyRanker
 from elanus.functions.score_parameters import check_search_count, legacy_ranker, ranker_of
@@ -23,14 +23,15 @@ from elanus.model.errors import BadParameterError, RequestError, UnsupportedErro
 from elanus.model.reads import Grouping, Hits, ShardRead
 from elanus.model.requests import HybridSearchRequest, SearchReply, SearchRequest
 from elanus.model.types import Metric
-from elanus.nodes.proxy.entry import CollectionEntry
-from elanus.nodes.proxy.reads.chained import chained_hits, check_judges
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
+from elanus.nodes.proxy.reads.function_chains import chained_hits, check_judges
 from elanus.nodes.proxy.reads.grouping import grouping_of, outgoing_groups
 from elanus.nodes.proxy.reads.outputs import expanded, outgoing
-from elanus.nodes.proxy.reads.ranking import check_model, ranked
 from elanus.nodes.proxy.reads.reader import Reader, query_count_of, with_fields
 from elanus.nodes.proxy.reads.reduce import page_of, rounded_half_up
+from elanus.nodes.proxy.reads.rerank import check_model, ranked
+from elanus.nodes.proxy.reads.search_by_ids import no_hits, spread
 from elanus.nodes.proxy.reads.search_plan import (
     SearchPlan,
     check_round_decimal,
@@ -38,12 +39,11 @@ from elanus.nodes.proxy.reads.search_plan import (
     result_window,
     search_plan,
 )
-from elanus.nodes.proxy.reads.stored_vectors import no_hits, spread
-from elanus.nodes.proxy.routes import Routes
-from elanus.rows.forms import time_form_of
-from elanus.search.collapse import BEST, collapsed
-from elanus.search.fuse import GroupOrder
-from elanus.search.reduce import merging_us
+from elanus.nodes.proxy.shard_router import Routes
+from elanus.rows.time_and_geometry import time_form_of
+from elanus.search.grouping.collapse import BEST, collapsed
+from elanus.search.merging.reduce import merging_us
+from elanus.search.ranking.fusion import GroupOrder
 
 SEARCH_COUNT_MAX: Final = 1024
 _WHOLE_KEYS: Final = frozenset(

@@ -6,13 +6,13 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from elanus.expr.binding.bound_tree import Exists
 from elanus.expr.errors import FilterError
 from elanus.expr.filters import parse_filter
-from elanus.expr.tree import Exists
 from elanus.model.errors import BadParameterError
 from elanus.model.reads import OrderKey
 from elanus.model.types import DataType
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 
 ORDERED_TYPES: Final = frozenset(
     {DataType.BOOL, DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64, DataType.FLOAT, DataType.DOUBLE,

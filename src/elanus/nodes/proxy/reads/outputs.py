@@ -13,9 +13,9 @@ from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.errors import RequestError
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.dynamic_keys import with_keys
-from elanus.rows.forms import TimeForm, shown
+from elanus.rows.time_and_geometry import TimeForm, shown
 
 _DYNAMIC_NAME: Final = re.compile(r"""(?:\w+|\$meta)(?:\[(?:"[^"]*"|'[^']*'|\d+)\])*""")
 

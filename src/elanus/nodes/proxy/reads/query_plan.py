@@ -15,11 +15,11 @@ from elanus.model.reads import Aggregate, Aggregation, OrderKey
 from elanus.model.requests import QueryRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
 from elanus.nodes.proxy.reads.outputs import Outputs, expanded
 from elanus.nodes.proxy.reads.search_plan import boolean, integer, result_window
-from elanus.rows.forms import TimeForm, time_form_of
+from elanus.rows.time_and_geometry import TimeForm, time_form_of
 
 COUNT_FIELD: Final = FieldSchema(field_id=0, name="count(*)", data_type=DataType.INT64)
 _AGGREGATE: Final = re.compile(r"(count|sum|avg|min|max)\s*\(\s*(\*|\w+)\s*\)", re.IGNORECASE)

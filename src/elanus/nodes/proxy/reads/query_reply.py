@@ -15,14 +15,14 @@ from elanus.model.columns import Column
 from elanus.model.errors import RequestError, UnsupportedError
 from elanus.model.reads import ELEMENT_PLACES_ID, Found, OrderKey, ShardRead
 from elanus.model.requests import OutgoingField, QueryReply
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import COUNT_FIELD, Cursor, QueryPlan
 from elanus.nodes.proxy.reads.reduce import cut_found, merge_parts
-from elanus.rows.forms import shown
-from elanus.search.aggregate import finished
-from elanus.search.order import ordered_rows
-from elanus.search.reduce import taken_rows
+from elanus.rows.time_and_geometry import shown
+from elanus.search.merging.aggregate import finished
+from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.reduce import taken_rows
 
 
 def query_reply(entry: CollectionEntry, plan: QueryPlan, read: ShardRead, parts: Sequence[Found]) -> QueryReply:

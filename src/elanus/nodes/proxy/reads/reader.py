@@ -11,10 +11,10 @@ from collections.abc import Sequence
 import msgspec
 import numpy as np
 
-from elanus.base.doors import Doors
+from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import QUERY_COUNT_MAX
-from elanus.base.pieces import distinct
-from elanus.base.weight import run_weighed
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.offload import run_weighed
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX
 from elanus.functions.score_parameters import boosting_of, check_search_count, ranker_of
@@ -23,10 +23,9 @@ from elanus.model.errors import BadParameterError, RequestError, UnsupportedErro
 from elanus.model.reads import Boosting, Corpus, Found, Hits, ShardRead
 from elanus.model.requests import FunctionScore, QueryReply, QueryRequest, SearchReply, SearchRequest
 from elanus.model.types import DataType, Metric
-from elanus.nodes.contracts import ShardPlace
-from elanus.nodes.proxy.definitions.isolation import check_pinned
-from elanus.nodes.proxy.entry import CollectionEntry
-from elanus.nodes.proxy.reads.chained import chained_hits, checked_chains
+from elanus.nodes.protocols.contracts import ShardPlace
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.ddl.isolation import check_pinned
 from elanus.nodes.proxy.reads.consistency import Freshness, freshness
 from elanus.nodes.proxy.reads.filters import (
     check_searched_elements,
@@ -36,23 +35,24 @@ from elanus.nodes.proxy.reads.filters import (
     pinned_partitions,
     weighed_filter,
 )
-from elanus.nodes.proxy.reads.full_groups import FurtherRead, filled, further_reads, needs_filling
+from elanus.nodes.proxy.reads.function_chains import chained_hits, checked_chains
 from elanus.nodes.proxy.reads.grouping import outgoing_groups
 from elanus.nodes.proxy.reads.outputs import outgoing
 from elanus.nodes.proxy.reads.query_plan import query_plan
 from elanus.nodes.proxy.reads.query_reply import check_elements, query_reply
-from elanus.nodes.proxy.reads.ranking import check_model, ranked
 from elanus.nodes.proxy.reads.reduce import merge_parts, page_of, reduce_hits, rounded
+from elanus.nodes.proxy.reads.rerank import check_model, ranked
+from elanus.nodes.proxy.reads.search_by_ids import asked_field, no_hits, read_of_ids, spread, with_vectors
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, iterates, search_plan
 from elanus.nodes.proxy.reads.shards import Shards
-from elanus.nodes.proxy.reads.stored_vectors import asked_field, no_hits, read_of_ids, spread, with_vectors
-from elanus.nodes.proxy.routes import Routes
+from elanus.nodes.proxy.reads.strict_groups import FurtherRead, filled, further_reads, needs_filling
+from elanus.nodes.proxy.shard_router import Routes
 from elanus.rows.routing import shards_of
-from elanus.search.collapse import BEST, collapsed
-from elanus.search.fuse import GroupOrder
-from elanus.search.order import ordered_hits
-from elanus.search.reduce import merging_us
-from elanus.search.terms import at_moment, is_of_texts, question_of, weighed
+from elanus.search.fulltext.bm25_stats import at_moment, is_of_texts, question_of, weighed
+from elanus.search.grouping.collapse import BEST, collapsed
+from elanus.search.merging.order_by import ordered_hits
+from elanus.search.merging.reduce import merging_us
+from elanus.search.ranking.fusion import GroupOrder
 
 
 class Reader:

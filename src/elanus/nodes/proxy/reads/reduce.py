@@ -12,9 +12,9 @@ import numpy as np
 
 from elanus.model.columns import Column
 from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
-from elanus.search.found import merged
-from elanus.search.group import group_positions, merge_searched
-from elanus.search.reduce import position_in_run, taken
+from elanus.search.grouping.reduce import group_positions, merge_searched
+from elanus.search.merging.query_results import merged
+from elanus.search.merging.reduce import position_in_run, taken
 
 
 def reduce_hits(parts: Sequence[Hits], vector: VectorQuery) -> Hits:

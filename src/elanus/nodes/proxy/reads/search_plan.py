@@ -16,27 +16,27 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.limits import RESULT_WINDOW_MAX, TOP_K_MAX
-from elanus.base.numbers import whole_number
+from elanus.base.parse_int import whole_number
 from elanus.functions.rankers import AVERAGE, SUM
-from elanus.index import signatures
-from elanus.index.bm25 import SATURATION_DEFAULTS
+from elanus.index.columns import minhash
+from elanus.index.columns.sparse import packed_queries
+from elanus.index.inverted_index.bm25 import SATURATION_DEFAULTS
 from elanus.index.parameters import FLOAT32_MAX
-from elanus.index.plan import EXACT
+from elanus.index.planner import EXACT
 from elanus.index.registry import search_refusal, validate_search
-from elanus.index.sparse import packed_queries
 from elanus.model.columns import Column, as_stored
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Grouping, OrderKey, ShardRead, VectorQuery
 from elanus.model.requests import SearchRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.grouping import grouping_of
 from elanus.nodes.proxy.reads.ordering import order_key, order_parts
 from elanus.nodes.proxy.reads.outputs import Outputs, expanded
-from elanus.rows.forms import TimeForm, time_form_of
-from elanus.rows.values import check_finite, check_finite_vectors, checked_values
-from elanus.search.collapse import BEST, Collapse
+from elanus.rows.time_and_geometry import TimeForm, time_form_of
+from elanus.rows.validate_column import check_finite, check_finite_vectors, checked_values
+from elanus.search.grouping.collapse import BEST, Collapse
 
 _CONTROL_KEYS: Final = frozenset(
     [
@@ -215,7 +215,7 @@ def _vector_query(
     if metric is Metric.BM25:
         checked |= {key: float(index.params.get(key, default)) for key, default in SATURATION_DEFAULTS.items()}
     if metric is Metric.MHJACCARD:
-        checked |= signatures.search_params(index.params, field, checked)
+        checked |= minhash.search_params(index.params, field, checked)
     grouping = grouping_of(entry, _with_nested(params, engine))
     if grouping is not None and iterates(params):
         raise BadParameterError("Not allowed to do groupBy when doing iteration")

@@ -8,10 +8,10 @@ from typing import TypeVar
 
 from elanus.base.errors import ElanusError, InvariantError
 from elanus.model.reads import Found, Hits, ShardRead
-from elanus.nodes.contracts import ShardPlace, Streaming
-from elanus.nodes.proxy.routes import Routes
-from elanus.nodes.read_contracts import ReadAnswer, ShardReads, asked, asked_each
-from elanus.nodes.transport import NotOfferedError
+from elanus.nodes.protocols.contracts import ShardPlace, Streaming
+from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, asked, asked_each
+from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.proxy.shard_router import Routes
 
 P = TypeVar("P", Hits, Found)
 Nodes = Sequence[tuple[Streaming, Sequence[int]]]

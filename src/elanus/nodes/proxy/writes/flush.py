@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from elanus.base.doors import Clock
+from elanus.base.runtime.interfaces import Clock
 from elanus.model.errors import CollectionNotFoundError, PartitionNotFoundError
 from elanus.model.requests import (
     CollectionRequest,
@@ -25,9 +25,9 @@ from elanus.model.requests import (
     PartitionRequest,
 )
 from elanus.model.types import SegmentStatus
-from elanus.nodes.contracts import Coordinator, ShardPlace, ShardStatus
-from elanus.nodes.proxy.entry import CollectionEntry
-from elanus.nodes.proxy.routes import Routes
+from elanus.nodes.protocols.contracts import Coordinator, ShardPlace, ShardStatus
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.shard_router import Routes
 
 
 class Flushes:

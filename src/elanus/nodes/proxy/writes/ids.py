@@ -9,8 +9,8 @@ import numpy as np
 from elanus.base.errors import UnavailableError
 from elanus.model.columns import Column, concatenate
 from elanus.model.schema import FieldSchema
-from elanus.nodes.contracts import Coordinator, Range
-from elanus.rows.fill import as_keys
+from elanus.nodes.protocols.contracts import Coordinator, Range
+from elanus.rows.defaults import as_keys
 from elanus.rows.routing import Shards, shards_of
 
 ID_BLOCK: Final = 10_000

@@ -28,26 +28,26 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.doors import Clock
 from elanus.base.errors import ElanusError
-from elanus.base.metrics import METRICS
+from elanus.base.runtime.interfaces import Clock
+from elanus.base.telemetry.metrics import METRICS
 from elanus.model.columns import Batch, Column, Rows, concatenate
 from elanus.model.errors import BadParameterError, WriteConflictError
 from elanus.model.reads import Found, ShardRead
 from elanus.model.requests import FieldOperation, InsertRequest, MutationReply, WriteCondition
 from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel
-from elanus.nodes.contracts import ShardPlace, ShardWrite
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.routes import NOT_STAMPED, Routes, verdict
+from elanus.nodes.proxy.shard_router import NOT_STAMPED, Routes, verdict
 from elanus.nodes.proxy.writes.writer import upsert_record
-from elanus.rows.conditions import check_condition, rows_to_write
-from elanus.rows.fill import absent, filler, missing_part
+from elanus.rows.defaults import absent, filler, missing_part
+from elanus.rows.field_ops import Change, changed, check_replacements, key_at
 from elanus.rows.routing import Shards, rows_by_shard
 from elanus.rows.structs import check_lengths
-from elanus.rows.updates import Change, changed, check_replacements, key_at
-from elanus.rows.values import json_objects
+from elanus.rows.validate_column import json_objects
+from elanus.rows.write_conditions import check_condition, rows_to_write
 
 KEYS_TEMPLATE: Final = "elanus_keys"
 _ENCODER: Final = msgspec.json.Encoder()

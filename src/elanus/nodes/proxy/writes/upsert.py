@@ -16,16 +16,16 @@ from dataclasses import replace
 import numpy as np
 import pyarrow.compute as pc
 
-from elanus.base.doors import Clock
-from elanus.base.pieces import distinct
-from elanus.base.weight import run_weighed
+from elanus.base.chunked_numpy import distinct
+from elanus.base.runtime.interfaces import Clock
+from elanus.base.runtime.offload import run_weighed
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
-from elanus.nodes.contracts import ShardWrite
-from elanus.nodes.proxy.entry import CollectionEntry
+from elanus.nodes.protocols.contracts import ShardWrite
+from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.routes import Routes
+from elanus.nodes.proxy.shard_router import Routes
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch
 from elanus.nodes.proxy.writes.writer import (
@@ -35,10 +35,10 @@ from elanus.nodes.proxy.writes.writer import (
     partition_to_write,
     upsert_record,
 )
-from elanus.rows.fill import complete
+from elanus.rows.defaults import complete
+from elanus.rows.field_ops import checked_updates
 from elanus.rows.routing import Shards, rows_by_shard, shards_of
-from elanus.rows.sent import sent_columns
-from elanus.rows.updates import checked_updates
+from elanus.rows.validate_request import sent_columns
 
 
 class Upserter:

@@ -11,25 +11,25 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.doors import Doors
-from elanus.base.weight import BYTE_US, HIT_US, run_weighed
-from elanus.expr.tree import is_exact
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.offload import BYTE_US, HIT_US, run_weighed
+from elanus.expr.binding.bound_tree import is_exact
 from elanus.model.columns import Batch, Column, concatenate
 from elanus.model.errors import BadParameterError, PartitionNotFoundError, RequestError, SchemaMismatchError
 from elanus.model.reads import Found, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, InsertRequest, MutationReply
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.contracts import ShardPlace, ShardWrite, WriteReply
-from elanus.nodes.proxy.definitions.names import check_partition_name
-from elanus.nodes.proxy.entry import PARTITION_NAMED_TEXT, CollectionEntry
+from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite, WriteReply
+from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
+from elanus.nodes.proxy.ddl.names import check_partition_name
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import is_always_true, listed_keys, weighed_filter
 from elanus.nodes.proxy.reads.reader import Reader
-from elanus.nodes.proxy.routes import Routes
+from elanus.nodes.proxy.shard_router import Routes
 from elanus.nodes.proxy.writes.ids import IdSource
-from elanus.rows.fill import complete
+from elanus.rows.defaults import complete
 from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, rows_by_shard, shards_of
-from elanus.rows.sent import sent_columns
+from elanus.rows.validate_request import sent_columns
 
 DELETE_KEYS_MAX: Final = 65_536
 """Keys in one record of a delete by filter."""

@@ -1,0 +1,1 @@
+"""Administrative operations on whole stores: backup, restore, migration, catalog rebuild."""

@@ -1,0 +1,178 @@
+"""`elanus backup`: what a running server, or a folder, holds at one moment, copied to a folder or a bucket.
+
+A place with backups is an object store:
+
+    backup/<time>-<token>.moment    what there was (`meta.moments`), written last: before that there is no backup
+    collection/…                    the files that it names, under the names that the store gave them
+
+Such names are never used twice. So a file that is there is whole, and belongs to every backup that names it: each
+backup copies only what is new since the ones before, and is complete by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final
+
+from elanus.app.admin.store_migration import Say, is_whole
+from elanus.base.errors import Action, CorruptedError, ElanusError
+from elanus.base.limits import MIB
+from elanus.base.runtime.bounded_gather import side_by_side
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.backup_manifest import (
+    BACKUP_ENDING,
+    BACKUPS_PREFIX,
+    Moment,
+    backup_key,
+    backup_name,
+    decode_moment,
+    parse_backup_key,
+)
+from elanus.model.segment import FileRef
+from elanus.model.timestamp import physical_ms
+from elanus.nodes.protocols.backup import PIECE_BYTES_MAX, Backups, PieceRequest
+from elanus.objects import paths
+from elanus.objects.checksums import checksum
+from elanus.objects.store import ObjectStore
+
+LARGE_BYTES: Final = 64 * MIB
+"""Of larger files one at a time is in memory."""
+TOLD_EVERY_BYTES: Final = 256 * MIB
+
+
+class BackupError(ElanusError):
+    """What was asked for cannot be done; the message says what to do. Nothing was changed."""
+
+    code = 1100
+    action = Action.FIX_REQUEST
+
+
+@dataclass(frozen=True)
+class Backup:
+    """A backup that is there."""
+
+    name: str
+    moment: Moment
+
+    @property
+    def time(self) -> str:
+        """When it was taken, for people."""
+        return datetime.fromtimestamp(physical_ms(self.moment.timestamp) / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+@dataclass(frozen=True)
+class BackupReport:
+    """A backup that was made; `copied_bytes` were not there yet."""
+
+    backup: Backup
+    bytes: int
+    copied_files: int
+    copied_bytes: int
+
+
+async def back_up(doors: Doors, server: Backups, target: ObjectStore, say: Say) -> BackupReport:
+    """Take a moment of the server and copy it. CorruptedError names a file that does not arrive as it was written."""
+    taken = await server.take_moment()
+    try:
+        download = _Download(doors, server, taken.moment_id)
+        data = b"".join(await download.fetched(taken.file))
+        moment = decode_moment(data, taken.file.key)
+        files = moment.files
+
+        async def missing() -> list[FileRef]:
+            there = set(await target.list(paths.COLLECTIONS_PREFIX))
+            return [files[key] for key in sorted(files) if key not in there]
+
+        new = await missing()
+        size = sum(file.size_bytes for file in new)
+        say(f"{len(moment.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB")
+        await download.copy(new, target, say)
+        name = backup_name(moment, doors.random.token())
+        await target.put(backup_key(name), data)
+        # Whoever deletes old backups meanwhile deletes files that no backup names, as these were until now.
+        await download.copy(await missing(), target, say)
+    finally:
+        with suppress(ElanusError):  # It ends by itself.
+            await server.end_moment(taken.moment_id)
+    whole = sum(file.size_bytes for file in files.values())
+    return BackupReport(Backup(name, moment), whole, len(new), size)
+
+
+class _Download:
+    """Files of a moment on their way."""
+
+    def __init__(self, doors: Doors, server: Backups, moment_id: int) -> None:
+        self._doors = doors
+        self._server = server
+        self._moment_id = moment_id
+        self._large = asyncio.Lock()
+        self._copied_bytes = 0
+
+    async def fetched(self, file: FileRef) -> list[bytes]:
+        """The file in pieces, verified."""
+        pieces: list[bytes] = []
+        for offset in range(0, file.size_bytes, PIECE_BYTES_MAX):
+            request = PieceRequest(moment_id=self._moment_id, key=file.key, offset=offset, length=PIECE_BYTES_MAX)
+            pieces.append(await self._server.read_piece(request))
+        found = sum(map(len, pieces)), await self._doors.compute.run_io(checksum, pieces)
+        if found != (file.size_bytes, file.checksum):
+            raise CorruptedError(f"{file.key} does not arrive as it was written: the server's copy is damaged")
+        return pieces
+
+    async def copy(self, files: Sequence[FileRef], target: ObjectStore, say: Say) -> None:
+        """Bring all of them."""
+        total = self._copied_bytes + sum(file.size_bytes for file in files)
+
+        async def bring(file: FileRef) -> None:
+            async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
+                await target.put(file.key, await self.fetched(file))
+            before, self._copied_bytes = self._copied_bytes, self._copied_bytes + file.size_bytes
+            if before // TOLD_EVERY_BYTES != self._copied_bytes // TOLD_EVERY_BYTES:
+                say(f"{self._copied_bytes // MIB} of {total // MIB} MiB")
+
+        await side_by_side([partial(bring, file) for file in files])
+
+
+# --- backups that are there -----------------------------------------------------------------------------------------
+async def backups_in(source: ObjectStore) -> list[Backup]:
+    """All that are whole, the newest last. CorruptedError, NewerFormatError."""
+    keys = [key for key in await source.list(BACKUPS_PREFIX) if key.endswith(BACKUP_ENDING)]
+    return [Backup(parse_backup_key(key), decode_moment(await source.get(key), key)) for key in keys]
+
+
+async def backup_in(source: ObjectStore, name: str) -> Backup:
+    """The newest whose name begins so; BackupError when there is none."""
+    keys = [key for key in await source.list(BACKUPS_PREFIX + name) if key.endswith(BACKUP_ENDING)]
+    if not keys:
+        raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups PLACE` lists what is there")
+    return Backup(parse_backup_key(keys[-1]), decode_moment(await source.get(keys[-1]), keys[-1]))
+
+
+async def verify(doors: Doors, source: ObjectStore, backup: Backup) -> list[str]:
+    """Read every file of a backup; the names of those that are missing or damaged."""
+    damaged: list[str] = []
+
+    async def look(file: FileRef) -> None:
+        if not await is_whole(doors, source, file):
+            damaged.append(file.key)
+
+    await side_by_side([partial(look, file) for file in backup.moment.files.values()])
+    return sorted(damaged)
+
+
+async def keep_newest(target: ObjectStore, count: int) -> int:
+    """Delete all but the newest `count` backups, and the files that only others named; how many backups went."""
+    there = await target.list(paths.COLLECTIONS_PREFIX)  # first: another backup may become whole meanwhile
+    backups = await backups_in(target)
+    kept = backups[-count:]
+    for backup in backups[: len(backups) - len(kept)]:
+        await target.delete(backup_key(backup.name))
+    named = {key for backup in kept for key in backup.moment.files}
+    unnamed = [key for key in there if key not in named]
+    await side_by_side([partial(target.delete, key) for key in unnamed])
+    return len(backups) - len(kept)

@@ -1,0 +1,170 @@
+"""The client's half of backups and restores: `Backups` of a server, over HTTP (`wire.backups`).
+
+A server is named by its URI, or by its folder, which is then served for as long as this process lives (`embedded`).
+Every call may be made again. So a call goes on when the server is started anew or the connection is cut, for as long as
+`PATIENCE_S`.
+"""
+
+from __future__ import annotations
+
+import socket
+from base64 import b64encode
+from collections.abc import Callable
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import Any, Final, TypeVar
+from urllib.parse import SplitResult, unquote, urlsplit
+
+import msgspec
+
+from elanus.app.embedded import address
+from elanus.base.errors import PASSING, Action, ElanusError, UnavailableError
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.interfaces import Doors
+from elanus.nodes.protocols.backup import (
+    KeptMoment,
+    NewFile,
+    NewPart,
+    PieceRequest,
+    Restoration,
+    RestoreDraft,
+    RestoreRequest,
+)
+from elanus.nodes.protocols.codec import decode_error
+from elanus.wire.serving.backup_http import PREFIX, REFUSED
+
+T = TypeVar("T")
+
+PATIENCE_S: Final = 60.0
+PAUSE_S: Final = 0.2
+PAUSE_S_MAX: Final = 2.0
+SILENCE_S_MAX: Final = 900.0
+"""Taking a moment flushes first what was written."""
+PORT: Final = 19530
+_ENDED: Final = 200
+_FORBIDDEN: Final = 403
+_TOO_LARGE: Final = 413
+
+
+class PlaceError(ElanusError):
+    """What was given names no server."""
+
+    code = 1100
+    action = Action.FIX_REQUEST
+
+
+class _UnixConnection(HTTPConnection):
+    """To a server that listens on a Unix socket."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__("localhost", timeout=SILENCE_S_MAX)
+        self._path = path
+
+    def connect(self) -> None:
+        """Open it."""
+        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)
+
+
+def connector(place: str) -> Callable[[], HTTPConnection]:
+    """What opens connections to a server by its URI or folder. PlaceError; InUseError, StorageError of a folder."""
+    url = urlsplit(place if "://" in place else address(place))
+    if url.scheme == "unix":
+        return lambda: _UnixConnection(unquote(url.path))
+    kinds = {"http": HTTPConnection, "tcp": HTTPConnection, "https": HTTPSConnection}
+    host, port = _host_and_port(url)
+    if url.scheme not in kinds or not host:
+        raise PlaceError(f"{place}: a server is http://HOST:PORT or https://HOST:PORT, or a folder with its store")
+    return lambda: kinds[url.scheme](host, port, timeout=SILENCE_S_MAX)
+
+
+def _host_and_port(url: SplitResult) -> tuple[str, int]:
+    try:
+        return url.hostname or "", url.port or PORT
+    except ValueError as error:
+        raise PlaceError(f"{url.geturl()}: {error}") from None
+
+
+class ServedBackups:
+    """Implements `backup_contracts.Backups`."""
+
+    def __init__(self, doors: Doors, place: str, token: str) -> None:
+        """`token`: `USER:PASSWORD`; empty where nobody asks."""
+        self._doors = doors
+        self._place = place
+        self._connect = connector(place)
+        self._idle: list[HTTPConnection] = []
+        self._headers = {"content-type": "application/msgpack"}
+        if token:
+            self._headers["authorization"] = f"Basic {b64encode(token.encode()).decode()}"
+
+    async def take_moment(self) -> KeptMoment:
+        return await self._call("take_moment", None, KeptMoment)
+
+    async def keep_moment(self, moment_id: int) -> None:
+        await self._call("keep_moment", moment_id, type(None))
+
+    async def end_moment(self, moment_id: int) -> None:
+        await self._call("end_moment", moment_id, type(None))
+
+    async def read_piece(self, request: PieceRequest) -> bytes:
+        return await self._call("read_piece", request, bytes)
+
+    async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
+        return await self._call("begin_restore", request, RestoreDraft)
+
+    async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
+        return await self._call("keep_restore", restore_id, tuple[int, ...])
+
+    async def end_restore(self, restore_id: int) -> None:
+        await self._call("end_restore", restore_id, type(None))
+
+    async def write_part(self, request: NewPart) -> str:
+        return await self._call("write_part", request, str)
+
+    async def write_file(self, request: NewFile) -> None:
+        await self._call("write_file", request, type(None))
+
+    async def finish_restore(self, request: Restoration) -> None:
+        await self._call("finish_restore", request, type(None))
+
+    # --- calls ------------------------------------------------------------------------------------------------------
+    async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
+        """The answer. Errors of the call; UnavailableError when no server answers for `PATIENCE_S`."""
+        clock, body = self._doors.clock, msgspec.msgpack.encode(argument)
+        pauses = Backoff(self._doors.random, PAUSE_S, PAUSE_S_MAX)
+        end_s = clock.monotonic_s() + PATIENCE_S
+        while True:
+            try:
+                return msgspec.msgpack.decode(await self._doors.compute.run_io(self._ask, name, body), type=kind)
+            except ElanusError as error:
+                if error.action not in PASSING or clock.monotonic_s() > end_s:
+                    raise
+            await clock.sleep(pauses.next_s())
+
+    def _ask(self, name: str, body: bytes) -> bytes:
+        """One attempt; blocks."""
+        try:
+            connection = self._idle.pop()
+        except IndexError:
+            connection = self._connect()
+        try:
+            connection.request("POST", PREFIX + name, body, self._headers)
+            response = connection.getresponse()
+            status, data = response.status, response.read()
+        except (OSError, HTTPException) as error:
+            connection.close()
+            raise UnavailableError(f"{self._place} does not answer: {error or type(error).__name__}") from None
+        self._idle.append(connection)
+        if status == _ENDED:
+            return data
+        if status in (REFUSED, _FORBIDDEN) and response.getheader("content-type") == "application/msgpack":
+            raise decode_error(data)
+        if status == _TOO_LARGE:
+            raise PlaceError(f"{len(body)} bytes are too much for one request: restore fewer collections at once")
+        raise PlaceError(f"{self._place} offers no backups (status {status}): it is no Elanus server, or an older one")
+
+    def close(self) -> None:
+        """Close what is open."""
+        while self._idle:
+            self._idle.pop().close()

@@ -1,0 +1,208 @@
+"""The catalog to be, while `elanus rebuild` makes it: a snapshot, and what the log tells of definitions since."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+import msgspec
+
+from elanus.app.admin.store_migration import IDS_AHEAD, TIMESTAMPS_AHEAD_MS
+from elanus.meta.records import (
+    COLLECTIONS,
+    ID_BOUND,
+    LAST_DEFINITION,
+    NODE_ID_BOUND,
+    PCHANNELS,
+    TIMESTAMP_BOUND,
+    CatalogRecord,
+    Collection,
+    CollectionState,
+    IdBound,
+    Intent,
+    LastDefinition,
+    NodeIdBound,
+    SchemaVersion,
+    ShardPointer,
+    TimestampBound,
+    collection_key,
+    decode,
+    encode,
+    load_key,
+    shard_key,
+)
+from elanus.model.requests import PartitionInfo
+from elanus.model.timestamp import compose
+from elanus.model.wal_records import ChangeKind, ChangeRecord, Definition, DefinitionRecord, Record, ShardChange
+from elanus.objects import paths
+
+NODE_IDS_AHEAD: Final = 1_000_000
+"""More processes than were ever started after a snapshot."""
+
+R = TypeVar("R", bound=CatalogRecord)
+
+
+@dataclass
+class Draft:
+    """Keys and values of the snapshot `name`, and what was learned since. `lost`: what is known to be missing, for
+    people. `dropped_partitions`: by collection, those that the snapshot still has."""
+
+    values: dict[str, bytes]
+    name: str
+    records: int = 0
+    timestamp_max: int = 0
+    id_max: int = 0
+    lost: list[str] = field(default_factory=list)
+    dropped_partitions: dict[int, set[int]] = field(default_factory=dict)
+    _changes: dict[int, ShardChange] = field(default_factory=dict)
+    _definitions: dict[int, Definition] = field(default_factory=dict)
+
+    def get(self, kind: type[R], key: str) -> R | None:
+        """The record under a key."""
+        value = self.values.get(key)
+        return None if value is None else decode(kind, value, f"{self.name}, {key}")
+
+    def put(self, record: CatalogRecord) -> None:
+        """Store a record in place of what is there."""
+        self.values[record.key] = encode(record)
+
+    def pchannels(self) -> list[str]:
+        """Names of all channels."""
+        return sorted(
+            {key.removeprefix(PCHANNELS).partition("/")[0] for key in self.values if key.startswith(PCHANNELS)}
+        )
+
+    def collections(self) -> list[Collection]:
+        """All collections, those that are going included."""
+        found = (self.get(Collection, key) for key in list(self.values) if key.startswith(COLLECTIONS))
+        return [one for one in found if one is not None]
+
+    # --- what the log tells -----------------------------------------------------------------------------------------
+    def saw(self, record: Record) -> None:
+        """A record of the log."""
+        self.records += 1
+        self.timestamp_max = max(self.timestamp_max, record.timestamp)
+        if isinstance(record, DefinitionRecord):
+            self.id_max = max(self.id_max, record.definition.number)
+            self._definitions[record.definition.number] = record.definition
+        elif isinstance(record, ChangeRecord):
+            self.id_max = max(self.id_max, record.change.intent_id, record.change.collection_id)
+            self._changes[record.change.intent_id] = record.change
+
+    def take_changes(self, newest: int | None = None) -> None:
+        """Bring the catalog to the `newest` definition, or to the last that the log tells. The next coordinator carries
+        on what shards were told of, and no definition has ended."""
+        known = self.get(LastDefinition, LAST_DEFINITION)
+        since = 0 if known is None else known.number
+        committed = self._committed(since, max(self._definitions, default=0) if newest is None else newest)
+        last = committed[-1].number if committed else since
+        ended = {key for one in committed for key in one.removed}
+        steps: dict[int, ShardChange | Definition] = {
+            number: change
+            for number, change in self._changes.items()
+            if number > since and _intent_key(number) not in ended and _intent_key(number) not in self.values
+        }
+        steps.update((one.number, one) for one in committed)
+        for number, step in sorted(steps.items()):
+            if isinstance(step, Definition):
+                self._define(step)
+            elif not step.intent:
+                self._take(step, self.get(Collection, collection_key(step.collection_id)))
+            elif number > last:
+                self.values[_intent_key(number)] = step.intent
+        if last:
+            self.put(LastDefinition(number=last))
+
+    def _committed(self, since: int, newest: int) -> list[Definition]:
+        """The definitions after `since`, oldest first. Each names the one before it that was committed; what none names
+        was not. Of the newest nobody knows, and either is right."""
+        found, number = [], newest
+        while number > since:
+            definition = self._definitions.get(number)
+            if definition is None:
+                self.lost.append(f"definition {number}: its channel was with a node of an older release")
+                number = max((one for one in self._definitions if one < number), default=0)
+                continue
+            found.append(definition)
+            number = definition.after
+        return found[::-1]
+
+    def _define(self, definition: Definition) -> None:
+        for key in definition.removed:
+            self.values.pop(key, None)
+        for key, value in definition.values.items():
+            if key.startswith(COLLECTIONS):
+                self._change(decode(Collection, value, f"definition {definition.number}, {key}"))
+            self.values[key] = value
+
+    def _change(self, collection: Collection) -> None:
+        """Store a collection in place of what it was, and note which partitions went."""
+        old, kept = self.get(Collection, collection.key), {one.partition_id for one in collection.partitions}
+        if old is not None:
+            gone = {one.partition_id for one in old.partitions} - kept
+            self.dropped_partitions.setdefault(collection.collection_id, set()).update(gone)
+        self.put(collection)
+
+    def _take(self, change: ShardChange, collection: Collection | None) -> None:
+        """What a shard was told before definitions stood in the log: names and properties are not in it."""
+        number, name = change.collection_id, "" if change.schema is None else change.schema.name
+        if collection is None:
+            told = f"collection {number} ({name}) was created after the snapshot: its files are kept, and not served"
+            if change.kind == ChangeKind.CREATE:
+                self.lost.append(told)
+            elif change.kind == ChangeKind.DROP:
+                self.lost = [one for one in self.lost if not one.startswith(f"collection {number} ")]
+            return
+        partitions = collection.partitions
+        match change.kind:
+            case ChangeKind.DROP:
+                self.drop(collection)
+                return
+            case ChangeKind.CREATE_PARTITION:
+                known = {one.partition_id for one in partitions}
+                for partition_id in set(change.partition_ids) - known:
+                    partitions += (PartitionInfo(partition_id, f"recovered_{partition_id}", 0),)
+                    self.lost.append(f"collection {collection.name}: the name of partition recovered_{partition_id}")
+            case ChangeKind.DROP_PARTITION:
+                partitions = tuple(one for one in partitions if one.partition_id not in change.partition_ids)
+            case ChangeKind.REPLACE_PARTITIONS:
+                new_ids = dict(zip(change.dropped_partition_ids, change.partition_ids, strict=True))
+                partitions = tuple(
+                    msgspec.structs.replace(one, partition_id=new_ids.get(one.partition_id, one.partition_id))
+                    for one in partitions
+                )
+            case ChangeKind.ALTER_SCHEMA if (
+                change.schema is not None and change.schema.version > collection.schema.version
+            ):
+                self.put(SchemaVersion(collection_id=number, schema=change.schema))
+                collection = msgspec.structs.replace(collection, schema=change.schema)
+        self._change(msgspec.structs.replace(collection, partitions=partitions))
+
+    # --- the end ----------------------------------------------------------------------------------------------------
+    def drop(self, collection: Collection) -> None:
+        """As the definition does it: hidden and without commits; the next coordinator takes the files away."""
+        self.values.pop(load_key(collection.collection_id), None)
+        self.put(msgspec.structs.replace(collection, state=CollectionState.DROPPING))
+        for vchannel in collection.vchannels:
+            pointer = self.get(ShardPointer, shard_key(vchannel))
+            if pointer is not None:
+                self.put(msgspec.structs.replace(pointer, dropped=True))
+
+    def raise_bounds(self, now: int, names: Iterable[str]) -> None:
+        """Let ids and timestamps go on above everything that was ever given out."""
+        rights = (paths.right_of(paths.token_of(name) or "") for name in names)
+        leads = [
+            right.number for right in rights if right is not None and right.committer is paths.Committer.COORDINATOR
+        ]
+        timestamps, ids = self.get(TimestampBound, TIMESTAMP_BOUND), self.get(IdBound, ID_BOUND)
+        nodes = self.get(NodeIdBound, NODE_ID_BOUND)
+        timestamp = max(now, self.timestamp_max, 0 if timestamps is None else timestamps.value)
+        highest = max(now, self.id_max, 0 if ids is None else ids.value, *leads)
+        self.put(TimestampBound(value=timestamp + compose(TIMESTAMPS_AHEAD_MS)))
+        self.put(IdBound(value=highest + IDS_AHEAD))
+        self.put(NodeIdBound(value=(0 if nodes is None else nodes.value) + NODE_IDS_AHEAD))
+
+
+def _intent_key(number: int) -> str:
+    return Intent(intent_id=number, kind="").key

@@ -1,0 +1,256 @@
+"""`elanus move-log`: the log of a stopped cluster goes to another kind of log, or to other brokers.
+
+The metadata store says where the cluster's log is, and which channels a move has taken elsewhere (`LogRecord`). One
+channel after another is moved, so that each has one living log at any time:
+
+1. Nothing runs, and no definition is unfinished. The new log was never used, or is known to be this cluster's.
+2. The old log is opened under a new term, which fences whoever may still write. What committed manifests do not cover
+   is appended to the new log, in the same batches, and read back.
+3. One transaction lets the channel's replay begin in the new log, unless somebody was given the channel meanwhile.
+
+From then on the old log refuses to open: replay begins in a term that it does not know. Records get new positions,
+above all others, and keep their timestamps.
+
+Killed anywhere, the same command goes on; a channel that was moved is not moved again. While some are here and some
+there, no process of the cluster starts. The command with the two logs exchanged takes them back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from elanus.app.admin.store_migration import (
+    Say,
+    TransferError,
+    channel_names,
+    check_free,
+    check_stopped,
+    covered_positions,
+    take_term,
+)
+from elanus.app.config.settings import Settings
+from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
+from elanus.app.server.process import Host
+from elanus.base.errors import CorruptedError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.catalog import Stored, advance_replay, create_or_replace, fetch, run, write_snapshot
+from elanus.meta.records import ID_BOUND, LOG, IdBound, LogRecord
+from elanus.meta.store import MetaStore
+from elanus.model.channel import Position
+from elanus.objects.store import ObjectStore
+from elanus.wal.log import LogWriter, SharedLog
+from elanus.wal.records import decode_record
+
+IN_FLIGHT_BYTES: Final = 16 * MIB
+IN_FLIGHT_BATCHES: Final = 256
+"""So much is sent to the new log before an answer is awaited."""
+
+
+@dataclass(frozen=True)
+class LogPlace:
+    """A log, and the URL that names it."""
+
+    url: str
+    log: SharedLog
+
+
+@dataclass
+class Copied:
+    """What of a channel's log was copied, or read back."""
+
+    records: int = 0
+    bytes: int = 0
+    timestamp_max: int = 0
+    """Of all records that were read, copied or not."""
+    _digest: hashlib.blake2b = field(default_factory=hashlib.blake2b)
+
+    def add(self, data: memoryview) -> None:
+        """One record more."""
+        self.records += 1
+        self.bytes += len(data)
+        self._digest.update(len(data).to_bytes(8, "little"))
+        self._digest.update(data)
+
+    def is_same(self, other: Copied) -> bool:
+        """Whether both are the same records in the same order."""
+        return self._digest.digest() == other._digest.digest()
+
+
+@dataclass(frozen=True)
+class LogMoved:
+    """What was moved just now; nothing where all had been before."""
+
+    channels: int
+    records: int
+    bytes: int
+
+
+async def move_log(settings: Settings, environment: Mapping[str, str], target_url: str, say: Say) -> LogMoved:
+    """Move the log from `cluster.wal` to the URL. TransferError, StoreUrlError, …"""
+    host, cluster = Host(settings), settings.cluster
+    try:
+        objects = await open_objects(host.doors, cluster.store, environment)
+        source, target = (
+            LogPlace(url, open_log(host.doors, url, objects, environment)) for url in (cluster.wal, target_url)
+        )
+        meta = await open_meta(host.doors, cluster.meta, environment)
+        try:
+            return await move_channels(host.doors, meta, objects, (source, target), say)
+        finally:
+            await meta.close()
+    finally:
+        await host.close()
+
+
+async def move_channels(
+    doors: Doors, meta: MetaStore, objects: ObjectStore, places: tuple[LogPlace, LogPlace], say: Say
+) -> LogMoved:
+    """Move the log from the first place to the second, as the module's head says."""
+    source, target = places
+    if source.url == target.url:
+        raise TransferError(f"{source.url} is named twice")
+    await check_stopped(meta, "the cluster")
+    names = await channel_names(meta)
+    if not names:
+        raise TransferError("the cluster has no log yet: start it with the one that you want")
+    await _write_snapshot(doors, meta, objects)  # Definitions stay behind in the old log.
+    moving = _Moving(meta, source, target, names)
+    await moving.agree()
+    moved = [await moving.move(name, say) for name in names if moving.is_due(name)]
+    await _write_snapshot(doors, meta, objects)
+    return LogMoved(len(moved), sum(one.records for one in moved), sum(one.bytes for one in moved))
+
+
+class _Moving:
+    """A move under way."""
+
+    def __init__(self, meta: MetaStore, source: LogPlace, target: LogPlace, names: list[str]) -> None:
+        self._meta = meta
+        self._source = source
+        self._target = target
+        self._names = names
+        self._stored: Stored[LogRecord] | None = None
+
+    @property
+    def _record(self) -> LogRecord:
+        """A cluster that never said where its log is has one, and it is for the source to prove."""
+        url = self._source.url
+        return LogRecord(url=url, known=(url,)) if self._stored is None else self._stored.record
+
+    def _place(self, name: str) -> str:
+        return self._record.elsewhere.get(name, self._record.url)
+
+    def is_due(self, name: str) -> bool:
+        """Whether the channel's log is still to be moved."""
+        return self._place(name) != self._target.url
+
+    async def agree(self) -> None:
+        """See that the source is the cluster's log and that the target may become it, and note that it may be written
+        to. TransferError."""
+        self._stored = await fetch(self._meta, LogRecord, LOG)
+        for name in filter(self.is_due, self._names):
+            if not same_log(self._place(name), self._source.url):
+                raise TransferError(f"the log of {name} is on {self._place(name)}, not on {self._source.url}")
+            if self._stored is None and not (await self._source.log.extent(name)).term:
+                raise TransferError(f"{self._source.url} holds no log of {name}")
+        if self._target.url in self._record.known:
+            return
+        await check_free(self._target.log, self._target.url, self._names)
+        known = (*self._record.known, self._target.url)
+        await self._store(msgspec.structs.replace(self._record, known=known))
+
+    async def _store(self, record: LogRecord) -> None:
+        await run(self._meta, create_or_replace(self._stored, record))
+        self._stored = await fetch(self._meta, LogRecord, LOG)
+
+    async def move(self, name: str, say: Say) -> Copied:
+        """Move one channel's log. FencedError when the cluster was started meanwhile."""
+        meta, source, target = self._meta, self._source.log, self._target.log
+        channel, confirm = await take_term(meta, name)
+        replay_from = channel.replay_from.record
+        old = await source.open(name, channel.owner.record.term, replay_from.position, confirm)
+        extent = await target.extent(name)
+        # A term of its own lies below the records, so that replay can begin in the new log and before them all.
+        channel, confirm = await take_term(meta, name, above=extent.term)
+        begins = Position(channel.owner.record.term, 0)
+        await (await target.open(name, begins.term, extent.begins, confirm)).close()
+        channel, confirm = await take_term(meta, name)
+        new = await target.open(name, channel.owner.record.term, begins, confirm)
+        copied = await _copy(source.read(name, replay_from.position), await covered_positions(meta), new)
+        read = Copied()
+        async for _, data in target.read(name, begins):
+            read.add(data)
+        if not read.is_same(copied):
+            raise CorruptedError(f"{self._target.url}: the log of {name} does not read back as it was written")
+        await old.close()
+        await new.close()
+        record = self._record_after(name)
+        timestamp = max(copied.timestamp_max, replay_from.timestamp)
+        await run(meta, advance_replay(channel, begins, timestamp) + create_or_replace(self._stored, record))
+        self._stored = await fetch(meta, LogRecord, LOG)
+        say(f"{name}: {copied.records} records, {copied.bytes} bytes")
+        return copied
+
+    def _record_after(self, name: str) -> LogRecord:
+        """The record when this channel's log is at the target, too."""
+        places = {one: self._place(one) for one in self._names} | {name: self._target.url}
+        url = self._target.url if set(places.values()) == {self._target.url} else self._record.url
+        elsewhere = {one: place for one, place in places.items() if place != url}
+        return msgspec.structs.replace(self._record, url=url, elsewhere=elsewhere)
+
+
+async def _copy(
+    records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], writer: LogWriter
+) -> Copied:
+    """Append what is not covered, batch by batch."""
+    copied = Copied()
+    waiting: list[list[memoryview]] = []
+    waiting_bytes = 0
+    async with aclosing(_batches(records, covered, copied)) as batches:
+        async for batch in batches:
+            waiting.append(batch)
+            waiting_bytes += sum(map(len, batch))
+            if waiting_bytes >= IN_FLIGHT_BYTES or len(waiting) == IN_FLIGHT_BATCHES:
+                await asyncio.gather(*map(writer.append, waiting))
+                waiting, waiting_bytes = [], 0
+    await asyncio.gather(*map(writer.append, waiting))
+    return copied
+
+
+async def _batches(
+    records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], copied: Copied
+) -> AsyncGenerator[list[memoryview], None]:
+    """The records that are not covered by their shard's manifest, as they were appended together. Those of shards that
+    the catalog does not know are nobody's: no definition is unfinished."""
+    batch: list[memoryview] = []
+    number = (0, 0)
+    async for position, data in records:
+        record = decode_record(data)
+        copied.timestamp_max = max(copied.timestamp_max, record.timestamp)
+        through = covered.get(record.vchannel)
+        if through is None or position <= through:
+            continue
+        if position[:2] != number and batch:
+            yield batch
+            batch = []
+        number = position[:2]
+        batch.append(data)
+        copied.add(data)
+    if batch:
+        yield batch
+
+
+async def _write_snapshot(doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
+    """What `elanus rebuild` would begin with has to know of the move."""
+    stored = await fetch(meta, IdBound, ID_BOUND)
+    number = 0 if stored is None else stored.record.value
+    await run(meta, create_or_replace(stored, IdBound(value=number + 1)))
+    await write_snapshot(doors, meta, objects, number)

@@ -1,0 +1,135 @@
+"""`elanus restore`: collections of a backup come to be on a server again, all that were asked for or none.
+
+The server says first which ids and channels they will have. Files are sent under the names that follow; a large one in
+parts. At last the server is told what to make of them, and makes it in one go. Until then nobody sees anything of it,
+and what was sent for a restore that is never finished is deleted there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from elanus.app.admin.backup import Backup, BackupError
+from elanus.app.admin.store_migration import Say
+from elanus.base.crc32 import crc32
+from elanus.base.errors import CorruptedError, ElanusError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.backup_manifest import CollectionMoment, Moment
+from elanus.model.segment import FileRef
+from elanus.nodes.backup.restore_plan import Moving, Name, ids_of, renamed
+from elanus.nodes.protocols.backup import (
+    PIECE_BYTES_MAX,
+    Backups,
+    NewCollection,
+    NewFile,
+    NewPart,
+    Restoration,
+    RestoreRequest,
+)
+from elanus.objects.checksums import checksum, read_verified
+from elanus.objects.store import Content, ObjectStore, buffers
+
+TOLD_EVERY_BYTES: Final = 256 * MIB
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """What of a backup is to be restored: collections by their names in it, each with the name that it gets; all where
+    there are none. `access`: users, roles and grants, too."""
+
+    names: Mapping[Name, Name]
+    access: bool = False
+
+    def chosen(self, backup: Backup) -> tuple[CollectionMoment, ...]:
+        """Those collections, by their new names. BackupError names one that is not there. A collection that gets
+        another name leaves its aliases behind."""
+        there = {(one.database, one.collection.name): one for one in backup.moment.collections}
+        missing = [name for name in self.names if name not in there]
+        if missing:
+            known = ", ".join(sorted("/".join(name) for name in there))
+            raise BackupError(f"the backup {backup.name} has no collection {'/'.join(missing[0])}; it has {known}")
+        names = self.names or {name: name for name in there}
+        return tuple(renamed(there[old], new) for old, new in names.items())
+
+
+async def restore(
+    doors: Doors, source: ObjectStore, server: Backups, backup: Backup, wanted: Wanted, say: Say
+) -> tuple[CollectionMoment, ...]:
+    """Restore what is wanted; the collections as they are now. CorruptedError names a damaged file; then, as after any
+    other error, nothing was restored."""
+    moment = backup.moment
+    collections = wanted.chosen(backup)
+    request = RestoreRequest(
+        collections=tuple(
+            NewCollection(database=one.database, name=one.collection.name, shard_count=len(one.collection.vchannels))
+            for one in collections
+        ),
+        id_count=sum(map(ids_of, collections)),
+    )
+    draft = await server.begin_restore(request)
+    try:
+        upload = _Upload(doors, source, server, draft.restore_id, say)
+        moved = await Moving(doors, upload, draft, moment.timestamp).all(collections)
+        made = Moment(
+            timestamp=moment.timestamp,
+            databases=moment.databases,
+            collections=moved,
+            access=moment.access if wanted.access else None,
+        )
+        await server.finish_restore(Restoration(restore_id=draft.restore_id, moment=made))
+    except BaseException:
+        with suppress(ElanusError):  # It ends by itself.
+            await server.end_restore(draft.restore_id)
+        raise
+    return moved
+
+
+class _Upload:
+    """Files of a backup on their way to a server; implements `adoption.Carrier`."""
+
+    def __init__(self, doors: Doors, source: ObjectStore, server: Backups, restore_id: int, say: Say) -> None:
+        self._doors = doors
+        self._source = source
+        self._server = server
+        self._restore_id = restore_id
+        self._say = say
+        self._sent_bytes = 0
+
+    async def read(self, file: FileRef) -> bytes:
+        return await read_verified(self._doors, self._source, file)
+
+    async def write(self, key: str, data: Content) -> FileRef:
+        whole = b"".join(buffers(data))
+        file = FileRef(key, len(whole), await self._doors.compute.run_io(checksum, whole))
+        pieces = [whole[at : at + PIECE_BYTES_MAX] for at in range(0, len(whole), PIECE_BYTES_MAX)]
+        parts = [await self._part(piece) for piece in pieces[:-1]]
+        return await self._file(file, parts, pieces[-1])
+
+    async def copy(self, file: FileRef, key: str) -> FileRef:
+        parts: list[str] = []
+        state, data = 0, b""
+        for offset in range(0, file.size_bytes, PIECE_BYTES_MAX):
+            if data:
+                parts.append(await self._part(data))
+            data = await self._source.get_range(file.key, offset, PIECE_BYTES_MAX)
+            state = await self._doors.compute.run_io(crc32, data, state)
+        if state != file.checksum:
+            raise CorruptedError(f"{file.key} of the backup is damaged")
+        return await self._file(msgspec.structs.replace(file, key=key), parts, data)
+
+    async def _part(self, data: bytes) -> str:
+        return await self._server.write_part(NewPart(restore_id=self._restore_id, data=data))
+
+    async def _file(self, file: FileRef, parts: Sequence[str], data: bytes) -> FileRef:
+        request = NewFile(restore_id=self._restore_id, file=file, parts=tuple(parts), data=data)
+        await self._server.write_file(request)
+        before, self._sent_bytes = self._sent_bytes, self._sent_bytes + file.size_bytes
+        if before // TOLD_EVERY_BYTES != self._sent_bytes // TOLD_EVERY_BYTES:
+            self._say(f"{self._sent_bytes // MIB} MiB sent")
+        return file

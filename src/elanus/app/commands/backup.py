@@ -1,0 +1,113 @@
+"""What `elanus backup`, `elanus backups` and `elanus restore` do."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+from urllib.parse import urlsplit
+
+from elanus.app.admin.backup import Backup, BackupError, back_up, backup_in, backups_in, keep_newest, verify
+from elanus.app.admin.backup_client import ServedBackups
+from elanus.app.admin.restore import Wanted, restore
+from elanus.app.config.object_store_urls import open_place
+from elanus.app.config.settings import Settings
+from elanus.app.server.data_directory import META_NAME
+from elanus.app.server.process import Host
+from elanus.base.errors import CorruptedError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.objects.posix import PosixObjectStore, open_posix
+from elanus.objects.store import ObjectStore
+
+T = TypeVar("T")
+
+
+def make_backup(given: argparse.Namespace) -> None:
+    """`elanus backup`."""
+    if "://" not in given.server and not os.path.exists(f"{given.server}/{META_NAME}"):
+        raise BackupError(f"{given.server} holds no store")
+
+    async def run(doors: Doors) -> str:
+        target = await _open(doors, given.place, writes=True)
+        server = ServedBackups(doors, given.server, given.token)
+        try:
+            made = await back_up(doors, server, target, _say)
+        finally:
+            server.close()
+        gone = 0 if given.keep is None else await keep_newest(target, given.keep)
+        forgotten = f"; {gone} older ones deleted" if gone else ""
+        return (
+            f"backup {made.backup.name} of {made.backup.time}: {len(made.backup.moment.collections)} collections, "
+            f"{made.bytes // MIB} MiB, {made.copied_bytes // MIB} MiB copied now{forgotten}\n"
+        )
+
+    sys.stdout.write(_run(run))
+
+
+def list_backups(given: argparse.Namespace) -> None:
+    """`elanus backups`."""
+
+    async def run(doors: Doors) -> list[str]:
+        source = await _open(doors, given.place, writes=False)
+        damaged: list[str] = []
+        for backup in await backups_in(source):
+            sys.stdout.write(_line(backup))
+            damaged += await verify(doors, source, backup) if given.verify else []
+        return sorted(set(damaged))
+
+    damaged = _run(run)
+    if damaged:
+        raise CorruptedError(f"{len(damaged)} files are missing or damaged: {', '.join(damaged[:10])}")
+
+
+def _line(backup: Backup) -> str:
+    collections = backup.moment.collections
+    size = sum(file.size_bytes for file in backup.moment.files.values())
+    rows = sum(one.row_count for one in collections)
+    names = ", ".join(sorted(f"{one.database}/{one.collection.name}" for one in collections))
+    return f"{backup.name}  {backup.time}  {size // MIB} MiB  {rows} rows  {names}\n"
+
+
+def restore_backup(given: argparse.Namespace) -> None:
+    """`elanus restore`."""
+
+    async def run(doors: Doors) -> str:
+        source = await _open(doors, given.place, writes=False)
+        backup = await backup_in(source, given.backup)
+        server = ServedBackups(doors, given.server, given.token)
+        try:
+            made = await restore(doors, source, server, backup, Wanted(dict(given.names), given.access), _say)
+        finally:
+            server.close()
+        names = ", ".join(sorted(f"{one.database}/{one.collection.name}" for one in made))
+        return f"restored from {backup.name} of {backup.time}: {names or 'no collection'}\n"
+
+    sys.stdout.write(_run(run))
+
+
+def _run(steps: Callable[[Doors], Awaitable[T]]) -> T:
+    async def run() -> T:
+        host = Host(Settings())
+        try:
+            return await steps(host.doors)
+        finally:
+            await host.close()
+
+    return asyncio.run(run())
+
+
+async def _open(doors: Doors, place: str, *, writes: bool) -> ObjectStore:
+    """The object store of a place. One that is only read need not be writable."""
+    parts = urlsplit(place)
+    if "://" in place and parts.scheme != "file":
+        return await open_place(doors, os.environ, place, writes=writes)
+    folder = os.path.abspath(parts.path if parts.scheme == "file" else place)  # noqa: ASYNC240 - nobody is served
+    return await open_posix(doors, folder) if writes else PosixObjectStore(doors, folder)
+
+
+def _say(text: str) -> None:
+    sys.stderr.write(f"{text}\n")

@@ -1,0 +1,136 @@
+"""Files in buckets, as `elanus import` and `elanus export` name them: s3://BUCKET/PATH, az://…, gs://….
+
+They are brought to a folder for temporary files, or written there and sent when they are whole. So whoever reads or
+writes tables knows files alone. They may have any name, and one that is there is replaced, as on a disk; both is more
+than an `ObjectStore` allows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from shutil import rmtree
+from tempfile import TemporaryDirectory, mkdtemp
+from typing import Any, Final
+
+from elanus.app.config.object_store_urls import remote_location
+from elanus.base.errors import ElanusError
+from elanus.base.limits import MIB
+from elanus.base.runtime.system import real_doors
+from elanus.objects.multipart import PART_BYTES, PARTS_AT_ONCE
+from elanus.objects.remote import Location, connect_library
+
+BUCKETS: Final = ("s3://", "az://", "gs://")
+REQUEST_S: Final = 60.0
+"""Then a request is made again."""
+PARTS_MAX: Final = 9000
+"""S3 takes 10,000 parts of a file."""
+_READ_BYTES: Final = 16 * MIB
+
+
+def is_in_bucket(path: str) -> bool:
+    """Whether it is the name of a file in a bucket."""
+    return path.startswith(BUCKETS)
+
+
+@contextmanager
+def brought(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
+    """Where the files are on this machine, by their names; those from buckets until the end. ElanusError."""
+    with TemporaryDirectory(prefix="elanus-") as folder:
+        found = {path: path for path in paths}
+        for number, path in enumerate(filter(is_in_bucket, found)):
+            file = _BucketFile(path)
+            os.mkdir(f"{folder}/{number}")
+            found[path] = f"{folder}/{number}/{os.path.basename(file.name)}"
+            file.bring(found[path])
+        with _naming(found):
+            yield found
+
+
+@contextmanager
+def sent(path: str) -> Iterator[str]:
+    """Where to write a file on this machine. One for a bucket is sent there at the end, if nothing was raised. It stays
+    here if it cannot be sent. ElanusError."""
+    if not is_in_bucket(path):
+        yield path
+        return
+    file, folder = _BucketFile(path), mkdtemp(prefix="elanus-")
+    written, stays = f"{folder}/{os.path.basename(file.name)}", False
+    try:
+        with _naming({path: written}):
+            yield written
+        try:
+            file.send(written)
+        except ElanusError as error:
+            stays = True
+            raise ElanusError(f"{error.message}; it is written to {written}") from None
+    finally:
+        if not stays:
+            rmtree(folder)
+
+
+@contextmanager
+def _naming(places: Mapping[str, str]) -> Iterator[None]:
+    """Within it, errors call files by the names that the user gave."""
+    try:
+        yield
+    except ElanusError as error:
+        message = error.message
+        for path, place in places.items():
+            message = message.replace(place, path)
+        if message == error.message:
+            raise
+        raise ElanusError(message) from error
+
+
+class _BucketFile:
+    """One file, and the library that reaches it."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        scheme, _, rest = url.partition("://")
+        bucket, _, self.name = rest.partition("/")
+        if not os.path.basename(self.name):
+            raise ElanusError(f"{url} names no file: {scheme}://BUCKET/PATH")
+        location = asyncio.run(_location(f"{scheme}://{bucket}"))
+        self._library, self._store = connect_library(location, repeats_after_s=REQUEST_S)
+
+    def bring(self, path: str) -> None:
+        with self._telling(), open(path, "wb") as file:
+            found = self._library.head(self._store, self.name)
+            for start in range(0, found["size"], _READ_BYTES):
+                span = start, min(start + _READ_BYTES, found["size"])
+                options: dict[str, Any] = {"range": span, "if_match": found["e_tag"]}
+                file.write(self._library.get(self._store, self.name, options=options).bytes())
+
+    def send(self, path: str) -> None:
+        part_bytes = max(PART_BYTES, os.path.getsize(path) // PARTS_MAX + 1)
+        with self._telling():
+            self._library.put(self._store, self.name, Path(path), chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+
+    @contextmanager
+    def _telling(self) -> Iterator[None]:
+        """What the library raises, in words."""
+        kinds = self._library.exceptions
+        try:
+            yield
+        except FileNotFoundError:
+            raise ElanusError(f"{self._url}: there is no such file, or no such bucket") from None
+        except kinds.PreconditionError:
+            raise ElanusError(f"{self._url} was replaced while it was read") from None
+        except kinds.BaseError as error:
+            raise ElanusError(f"{self._url}: {str(error).partition(chr(10))[0]}") from None
+
+
+async def _location(url: str) -> Location:
+    def fail(name: str, error: BaseException) -> None:
+        raise error
+
+    doors = real_doors(fail, cores=1)
+    try:
+        return await remote_location(doors, url, os.environ)
+    finally:
+        doors.close()

@@ -1,0 +1,90 @@
+"""What `elanus run`, `elanus up` and `elanus status` do."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+from elanus.app.commands import flags, status
+from elanus.app.config.object_store_urls import open_place
+from elanus.app.config.settings import UNIX_PATH_BYTES_MAX, ClusterSettings, SettingsError
+from elanus.app.distributed import supervisor
+from elanus.app.distributed.member import ROLE_NAMES
+from elanus.app.distributed.process import tls_of
+from elanus.app.distributed.run import run_role
+from elanus.app.prefork.launch import process_count
+from elanus.app.server.access import lets_everybody_in
+from elanus.app.server.serve import warn_of_open_port
+from elanus.base.runtime.system import real_doors
+
+TOLD_EACH = ("--meta", "--store", "--port", "--processes")
+"""Options of `up` of which the supervisor tells each process its own value. The others are passed on as they were
+given."""
+
+
+def run(given: argparse.Namespace) -> None:
+    """`elanus run`."""
+    chosen = flags.load(given)
+    # gRPC tells of every connection that a peer's death ends; the roles tell what came of it.
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+    if given.role == "proxy":
+        warn_of_open_port(chosen.server.host, is_guarded=not lets_everybody_in(chosen))
+    complaints = sys.stdout if given.supervised else None
+    run_role(given.role, chosen, ends_with_input=given.until_eof or given.supervised, complaints=complaints)
+
+
+def up(given: argparse.Namespace) -> None:
+    """`elanus up`."""
+    chosen = flags.load(given)
+    folder = Path(given.folder).absolute()
+    passed = [one for one in flags.given_flags(given).items() if one[0] not in TOLD_EACH]
+    passed += [("--set", f"{name}={value}") for name, value in given.assignments]
+    passed += [("--config", str(Path(given.config).absolute()))] if given.config else []
+    counts = {role: getattr(given, role) for role in ROLE_NAMES}
+    if min(counts.values()) < 0 or not all(counts[role] for role in ("coordinator", "streaming", "query", "proxy")):
+        raise SettingsError("a cluster needs at least one coordinator, streaming node, query node and proxy")
+    store = chosen.cluster.store or f"file://{folder}/objects"
+    asyncio.run(_check_ways(chosen.cluster, store))
+    port, processes = chosen.server.port, process_count(chosen)
+    if not chosen.server.processes:
+        processes = max(1, processes // counts["proxy"])  # As many as suit the cores, in all.
+    words = supervisor.flag_words(passed)
+    sockets = _sockets(chosen.cluster, folder)
+    plan = supervisor.Plan(counts, chosen.cluster.meta, store, folder, port, words, processes, sockets)
+    asyncio.run(supervisor.supervise(plan, _say))
+
+
+async def _check_ways(cluster: ClusterSettings, store: str) -> None:
+    """Refuse before anything starts what every process would refuse: certificates, and a store whose URL, options or
+    library are not right. Nobody is asked yet. SettingsError, StoreUrlError, StoreRefusesError."""
+    tls_of(cluster)
+    doors = real_doors(lambda name, error: None)
+    try:
+        await open_place(doors, os.environ, store, writes=False)
+    finally:
+        doors.close()
+
+
+def _sockets(cluster: ClusterSettings, folder: Path) -> Path | None:
+    """A folder for Unix sockets, by which processes reach one another with less work than over TCP. None where somebody
+    has said how they are to be reached, where others may join by the same etcd, or where the folder's name does not do
+    for sockets."""
+    usual, sockets = ClusterSettings(), folder / "sockets"
+    ways = ("meta", "host", "port", "advertise", "tls_key")
+    is_told = any(getattr(cluster, name) != getattr(usual, name) for name in ways)
+    is_too_long = len(os.fsencode(sockets / "coordinator-999")) > UNIX_PATH_BYTES_MAX
+    return None if is_told or is_too_long or "#" in str(sockets) else sockets
+
+
+def _say(line: str) -> None:
+    sys.stdout.write(line)
+    sys.stdout.flush()
+
+
+def show_status(given: argparse.Namespace) -> None:
+    """`elanus status`."""
+    report = asyncio.run(status.read(flags.load(given, needed=("--meta",))))
+    sys.stdout.write(status.json(report) if given.json else status.text(report))

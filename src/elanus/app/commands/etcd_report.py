@@ -1,0 +1,88 @@
+"""What `elanus status` tells of the etcd behind a cluster: each member's version and size, and a warning, with the way
+out, before its file reaches the size at which etcd refuses all writes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from elanus.app.config.store_urls import etcd_options, is_etcd
+from elanus.base.errors import ElanusError
+from elanus.base.limits import MIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.etcd_client import Options
+from elanus.meta.etcd_maintenance import EtcdStatus, EtcdUpkeep, unsafe
+
+WARN_SHARE: Final = 0.75
+"""Of the quota."""
+
+
+class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A member of an etcd. Without a version: it did not answer."""
+
+    address: str
+    version: str = ""
+    size_bytes: int = 0
+    used_bytes: int = 0
+    quota_bytes: int = 0
+    warning: str = ""
+
+
+async def ask_members(
+    doors: Doors, url: str, environment: Mapping[str, str], quota_bytes: int, within_s: float
+) -> list[MemberReport]:
+    """Every member that the URL names, all asked at once; none for another store. `quota_bytes`: of one that does not
+    tell its own."""
+    if not is_etcd(url):
+        return []
+    options = await etcd_options(doors, url, environment)
+
+    async def ask(address: str) -> MemberReport:
+        try:
+            status = await doors.tasks.timeout(within_s, _status(doors, options, address))
+        except (ElanusError, TimeoutError):
+            return MemberReport(address=address)
+        return report(address, status, quota_bytes)
+
+    return list(await asyncio.gather(*(ask(address) for address in options.endpoints)))
+
+
+async def _status(doors: Doors, options: Options, address: str) -> EtcdStatus:
+    async with EtcdUpkeep(doors, msgspec.structs.replace(options, endpoints=(address,))) as upkeep:
+        return await upkeep.status()
+
+
+def report(address: str, status: EtcdStatus, quota_bytes: int) -> MemberReport:
+    """What there is to say of a member."""
+    quota_bytes = status.quota_bytes or quota_bytes
+    return MemberReport(
+        address=address,
+        version=status.version,
+        size_bytes=status.size_bytes,
+        used_bytes=status.used_bytes,
+        quota_bytes=quota_bytes,
+        warning=_warning(address, status, quota_bytes),
+    )
+
+
+def _warning(address: str, status: EtcdStatus, quota_bytes: int) -> str:
+    """The worst there is to say; empty while all is well."""
+    is_full = any("NOSPACE" in alarm for alarm in status.alarms)
+    if status.alarms and not is_full:
+        return f"etcd at {address} reports {', '.join(alarm.strip() for alarm in status.alarms)}"
+    if not is_full and status.size_bytes < WARN_SHARE * quota_bytes:
+        told = unsafe(status.version)
+        return told and f"{address}: {told}"
+    size, quota = f"{status.size_bytes / MIB:.0f} MiB", f"{quota_bytes / MIB:.0f} MiB"
+    defragment = f"`etcdctl --endpoints={address} defrag`, one member after the other: each stops answering meanwhile"
+    enlarge = "start it with a larger --quota-backend-bytes"
+    if is_full:
+        told = f"etcd at {address} refuses all writes, as its file of {size} has reached its quota"
+        return f"{told}: run {defragment}, and `etcdctl --endpoints={address} alarm disarm`; or {enlarge}"
+    is_hollow = status.used_bytes <= status.size_bytes / 2
+    told = f"etcd at {address} has a file of {size}, and refuses all writes at {quota}"
+    way = f"run {defragment}" if is_hollow else f"{enlarge}, or let it keep less (cluster.meta_history_s)"
+    return f"{told}: {way}"

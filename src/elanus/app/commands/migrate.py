@@ -1,0 +1,75 @@
+"""What `elanus promote`, `elanus demote`, `elanus move-log` and `elanus rebuild` do."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from collections.abc import Awaitable, Callable, Mapping
+
+from elanus.app.admin.move_log import LogMoved, move_log
+from elanus.app.admin.promote import demote, promote
+from elanus.app.admin.rebuild import Rebuilt, rebuild
+from elanus.app.admin.store_migration import Say, TransferReport
+from elanus.app.commands import flags
+from elanus.app.config.settings import Settings
+
+NEEDED = ("--meta", "--store")
+
+Move = Callable[[Settings, Mapping[str, str], Say], Awaitable[TransferReport]]
+
+
+def _say(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
+
+
+def run_rebuild(given: argparse.Namespace) -> None:
+    """`elanus rebuild`."""
+
+    async def run() -> Rebuilt:
+        return await rebuild(flags.load(given, NEEDED), os.environ, _say)
+
+    made = asyncio.run(run())
+    for one in made.lost:
+        _say(f"lost: {one}")
+    sys.stdout.write(
+        f"rebuilt: {made.shards} shards, {made.records} records in the log; the new cluster id is {made.cluster_id}\n"
+    )
+
+
+def run_move_log(given: argparse.Namespace) -> None:
+    """`elanus move-log`."""
+    chosen = flags.load(given, NEEDED, **{"cluster.wal": given.source})
+
+    async def run() -> LogMoved:
+        return await move_log(chosen, os.environ, given.target, _say)
+
+    moved = asyncio.run(run())
+    sys.stdout.write(
+        f"moved: {moved.channels} channels, {moved.records} records, {moved.bytes} bytes; "
+        f"start the cluster with --wal {given.target}\n"
+    )
+
+
+def run_promote(given: argparse.Namespace) -> None:
+    """`elanus promote`."""
+    _move(given, promote)
+
+
+def run_demote(given: argparse.Namespace) -> None:
+    """`elanus demote`."""
+    _move(given, demote)
+
+
+def _move(given: argparse.Namespace, move: Move) -> None:
+    chosen = flags.load(given, NEEDED, **{"storage.data": given.folder})
+
+    async def run() -> TransferReport:
+        return await move(chosen, os.environ, _say)
+
+    report = asyncio.run(run())
+    sys.stdout.write(
+        f"moved: {report.files} files, {report.bytes} bytes, {report.copied} copied now; "
+        f"the new cluster id is {report.cluster_id}\n"
+    )

@@ -1,0 +1,322 @@
+"""What `elanus import` and `elanus export` do: files, and stores of others, into a collection, and back."""
+
+from __future__ import annotations
+
+import argparse
+import csv
+import logging
+import os
+import shlex
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from elanus.app.commands.bucket_files import brought, is_in_bucket, sent
+from elanus.app.embedded import connect
+from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
+from elanus.base.errors import ElanusError
+from elanus.exchange.client import MilvusServer
+from elanus.exchange.copying import copy_collection
+from elanus.exchange.exporting import export
+from elanus.exchange.file_readers import Choices, TableSource, open_source
+from elanus.exchange.importing import BadRowsError, fill, fitted_batches, has_later_types, make_collection
+from elanus.exchange.proposal import Proposal, read_proposal, shown
+from elanus.exchange.reading import read
+from elanus.exchange.schema_inference import (
+    FAULTS_SHOWN,
+    Surveyed,
+    collection_name,
+    fitted,
+    has_proved,
+    propose,
+    survey,
+)
+from elanus.exchange.table_detection import RowFault
+from elanus.model.schema import DEFAULT_DATABASE
+
+CONNECT_S_MAX: Final = 30.0
+HANDED_OVER_ROWS_MIN: Final = 250_000
+"""Fewer are sent as soon as they are handed over."""
+
+
+@contextmanager
+def _told() -> Iterator[None]:
+    """Trouble with a file becomes one line."""
+    try:
+        yield
+    except OSError as error:
+        raise ElanusError(f"{error.filename or 'a file'}: {error.strerror or error}") from error
+
+
+@contextmanager
+def _client(place: str, token: str, database: str | None = None, *, is_old: bool = False) -> Iterator[Any]:
+    """A client of a server or a folder, in its default database or another. What pymilvus raises becomes an
+    ElanusError. `is_old`: a store of milvus-lite is opened by its own package."""
+    import pymilvus
+
+    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it tells each error twice
+    try:
+        if "://" in place or (is_old and is_of_milvus_lite(place)):
+            client = pymilvus.MilvusClient(place, token=token, db_name=database or "", timeout=CONNECT_S_MAX)
+        else:
+            client = connect(place, db_name=database or "")
+        try:
+            yield client
+        finally:
+            client.close()
+    except pymilvus.MilvusException as error:
+        raise ElanusError(error.message) from error
+
+
+def _say(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
+
+
+@contextmanager
+def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[int], None]]:
+    """Rows, rows a second and the time left, where a person looks on."""
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, ProgressColumn, TextColumn, TimeRemainingColumn
+    from rich.text import Text
+
+    class Rate(ProgressColumn):
+        """Rows a second."""
+
+        def render(self, task: Any) -> Text:
+            return Text(f"{task.completed:,.0f} rows, {task.speed or 0:,.0f}/s")
+
+    columns = (TextColumn("{task.description}"), BarColumn(), Rate(), TimeRemainingColumn())
+    console = Console(stderr=True)
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+        task = progress.add_task(doing, total=row_count)
+        yield lambda count: progress.update(task, completed=count)
+
+
+# --- import ---------------------------------------------------------------------------------------------------------
+@_told()
+def take_in(given: argparse.Namespace) -> None:
+    """`elanus import`."""
+    stores = [path for path in given.files if _is_store(path)]
+    if stores:
+        if len(given.files) > 1:
+            raise ElanusError(f"{stores[0]} holds whole collections: import it alone")
+        _copy(given, stores[0])
+        return
+    with brought(given.files) as places:
+        choices = Choices(given.encoding, given.separator)
+        _take_in(given, [open_source(places[path], choices)._replace(path=path) for path in given.files])
+
+
+def _take_in(given: argparse.Namespace, sources: Sequence[TableSource]) -> None:
+    with _progress("Reading") as progress:
+        found = survey(sources, progress)
+    if not found.row_count:
+        raise BadRowsError(f"there are no rows in {', '.join(given.files)}")
+    asked = [one for one in (given.decimal, given.dates) if one]
+    if given.schema:
+        proposal = read_proposal(Path(given.schema).read_text(encoding="utf-8"))
+    else:
+        name, embed = given.into or collection_name(given.files), given.embed or ""
+        proposal = propose(name, found, sources, asked, embed, has_later_types=has_later_types())
+    if given.dry_run and not os.path.exists(given.to) and "://" not in given.to:
+        sys.stdout.write(_shown(proposal, found, sources))
+        return
+    with _client(given.to, given.token, given.database) as client:
+        _import_to(client, given, sources, found, proposal)
+
+
+def _is_store(path: str) -> bool:
+    """Whether collections of Milvus are there: at a server, in a folder of Elanus, or in a store of milvus-lite."""
+    if "://" in path:
+        return not is_in_bucket(path)
+    return os.path.exists(f"{path}/{META_NAME}") or is_of_milvus_lite(path)
+
+
+def _copy(given: argparse.Namespace, place: str) -> None:
+    """Whole collections from one server to another, each into the database of the name that it is in."""
+    found = {database: _sizes(given, place, database) for database in _databases(given, place)}
+    count = sum(map(len, found.values()))
+    if given.into is not None and count != 1:
+        raise ElanusError(f"{place} holds {count} collections, which keep their names: leave out --into")
+    for database, sizes in found.items():
+        for name, size in sizes.items():
+            sys.stdout.write(f"{_full_name(database, name)}: about {size:,} rows\n")
+    sys.stdout.flush()
+    if given.dry_run or not count:
+        return
+    if not given.yes and not _agrees(f"Copy them to {given.to}?"):
+        _say("Nothing was written.")
+        return
+    for database, sizes in found.items():
+        if sizes:
+            _make_database(given, database)
+            _copy_database(given, place, database, sizes)
+
+
+def _databases(given: argparse.Namespace, place: str) -> Sequence[str]:
+    """Those to be copied from, the default one without its name. An address may name one, as clients take it."""
+    named = given.database or (urlsplit(place).path.strip("/") if "://" in place else "")
+    if named:
+        return (named,)
+    if is_of_milvus_lite(place):
+        return ("",)
+    with _client(place, given.from_token) as source:
+        return tuple("" if one == DEFAULT_DATABASE else one for one in source.list_databases())
+
+
+def _sizes(given: argparse.Namespace, place: str, database: str) -> dict[str, int]:
+    """The collections of a database, and about how many rows they have."""
+    with _client(place, given.from_token, database, is_old=True) as source:
+        names = source.list_collections()
+        return {name: int(source.get_collection_stats(name)["row_count"]) for name in names}
+
+
+def _make_database(given: argparse.Namespace, database: str) -> None:
+    """Unless it is there."""
+    if database:
+        with _client(given.to, given.token) as target:
+            if database not in target.list_databases():
+                target.create_database(database)
+
+
+def _copy_database(given: argparse.Namespace, place: str, database: str, sizes: Mapping[str, int]) -> None:
+    with (
+        _client(place, given.from_token, database, is_old=True) as source,
+        _client(given.to, given.token, database) as target,
+    ):
+        for name, size in sizes.items():
+            new_name = given.into or name
+            with _progress(f"Copying {_full_name(database, name)}", size) as progress:
+                count = copy_collection(source, target, name, new_name, progress)
+            _say(f"{count:,} rows are in {_full_name(database, new_name)}.")
+
+
+def _full_name(database: str, name: str) -> str:
+    return f"{database}.{name}" if database else name
+
+
+def _import_to(
+    client: Any, given: argparse.Namespace, sources: Sequence[TableSource], found: Surveyed, proposal: Proposal
+) -> None:
+    is_there = client.has_collection(proposal.collection)
+    if is_there:
+        if given.embed:
+            raise ElanusError(f"{proposal.collection} is there already: --embed is for a new collection, see --into")
+        is_of_programs = not given.schema and not any(source.is_text for source in sources)
+        schema, _ = MilvusServer(client).describe(proposal.collection)
+        proposal = fitted(schema, proposal, keeps_names=is_of_programs)
+    sys.stdout.write(_shown(proposal, found, sources, is_there=is_there))
+    sys.stdout.flush()
+    if given.dry_run:
+        return
+    row_count = found.row_count
+    if is_there or given.schema or not has_proved(found, proposal, sources):
+        row_count -= _check(sources, proposal, row_count, is_skipping=given.skip_bad is not None)
+    if not given.yes and not _agrees(f"Write {row_count:,} rows to {given.to}?"):
+        _say("Nothing was written.")
+        return
+    if not is_there:
+        make_collection(client, proposal)
+    began_s = time.monotonic()
+    has_own_keys = any(field.key and not field.auto for field in proposal.fields.values())
+    with _BadRows(given.skip_bad, proposal) as bad, _progress("Writing", row_count) as progress:
+        batches = fitted_batches(sources, proposal, bad.take)
+        is_handed_over = not is_there and "://" not in given.to and row_count >= HANDED_OVER_ROWS_MIN
+        objects = f"{os.path.realpath(given.to)}/objects" if is_handed_over else ""
+        written = fill(client, proposal, batches, progress, replace=is_there and has_own_keys, objects=objects)
+    took_s = time.monotonic() - began_s
+    _say(f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s).")
+    if bad.count:
+        _say(f"{bad.count:,} rows are in {given.skip_bad} instead, each with its problem.")
+
+
+def _shown(proposal: Proposal, found: Surveyed, sources: Sequence[TableSource], *, is_there: bool = False) -> str:
+    columns = {field.source or name for name, field in proposal.fields.items()}
+    left_out = [name for name in found.columns if name not in columns]
+    notes = [f"{source.path}: {note}" for source in sources for note in source.notes]
+    notes += [f"{proposal.collection} is there already; rows with the same keys are replaced"] if is_there else []
+    notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
+    notes += [note for column in found.columns.values() if (note := column.found(proposal.spelling).note)]
+    examples = {
+        name: found.columns[field.source or name].examples
+        for name, field in proposal.fields.items()
+        if (field.source or name) in found.columns
+    }
+    return shown(proposal, examples, notes)
+
+
+def _check(sources: Sequence[TableSource], proposal: Proposal, row_count: int, *, is_skipping: bool) -> int:
+    """The number of rows that cannot be taken. BadRowsError names the first ones, unless they are to be skipped."""
+    faults: list[RowFault] = []
+    count = seen = 0
+
+    def take(found: Sequence[RowFault]) -> None:
+        nonlocal count
+        count += len(found)
+        faults.extend(found[: FAULTS_SHOWN - len(faults)])
+
+    with _progress("Checking", row_count) as progress:
+        for batch in fitted_batches(sources, proposal, take):
+            seen += batch.num_rows
+            progress(seen)
+    if count and not is_skipping:
+        more = f"\n… and {count - len(faults):,} more" if count > len(faults) else ""
+        listed = "\n".join(str(fault) for fault in faults)
+        raise BadRowsError(
+            f"{count:,} rows cannot be taken, and nothing was written:\n{listed}{more}\n"
+            "Mend them, change the types with --schema, or leave them out with --skip-bad FILE"
+        )
+    return row_count - seen
+
+
+def _agrees(question: str) -> bool:
+    if not sys.stdin.isatty():
+        raise ElanusError("nobody can be asked here: say --yes to write, or --dry-run to look")
+    sys.stderr.write(f"{question} [y/N] ")
+    sys.stderr.flush()
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+class _BadRows:
+    """A file for rows that cannot be taken, made with the first of them."""
+
+    def __init__(self, path: str | None, proposal: Proposal) -> None:
+        self.count = 0
+        self._path = path
+        self._file: Any = None
+
+    def __enter__(self) -> _BadRows:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._file is not None:
+            self._file.close()
+
+    def take(self, faults: Sequence[RowFault]) -> None:
+        """Write them down."""
+        if self._path is None:
+            raise BadRowsError(f"the file has changed since it was read: {faults[0]}")
+        if self._file is None:
+            self._file = open(self._path, "w", encoding="utf-8-sig", newline="")  # noqa: SIM115 - closed at the end
+        csv.writer(self._file).writerows((str(fault), *fault.cells) for fault in faults)
+        self.count += len(faults)
+
+
+# --- export ---------------------------------------------------------------------------------------------------------
+@_told()
+def write_out(given: argparse.Namespace) -> None:
+    """`elanus export`."""
+    if "://" not in given.place and not os.path.isdir(given.place):
+        raise ElanusError(f"{given.place}: there is no such folder")
+    with _client(given.place, given.token, given.database) as client:
+        schema, _ = MilvusServer(client).describe(given.collection)
+        columns = given.columns.split(",") if given.columns else None
+        reader = read(client, given.collection, filter=given.filter, columns=columns)
+        total = None if given.filter else int(client.get_collection_stats(given.collection)["row_count"])
+        with sent(given.file) as path, _progress("Writing", total) as progress:
+            count = export(reader, schema, path, progress)
+    _say(f"{count:,} rows are in {shlex.quote(given.file)}.")

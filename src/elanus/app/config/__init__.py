@@ -1,0 +1,1 @@
+"""Settings, and the URLs that name the metadata store, the object store and the WAL."""

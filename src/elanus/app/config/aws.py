@@ -1,0 +1,103 @@
+"""Where S3 is and who we are there, as AWS's own tools have it: the environment first, then the profile in ~/.aws.
+
+obstore reads the environment alone, and its endpoint in ways that differ by version. So the endpoint is found here
+whatever names it, and region and keys where only a profile does. Web identities, roles of containers and of machines
+stay with obstore. A profile that is asked for and wants more than fixed keys (a role to assume, SSO, a program) is
+refused with the command that turns it into variables.
+"""
+
+from __future__ import annotations
+
+import configparser
+import os
+from collections.abc import Mapping
+from typing import Final
+
+from elanus.app.config.settings import SettingsError
+
+ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+"""The first two are AWS's, the last one is obstore's."""
+_OWN_IDENTITY: Final = ("AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_SKIP_SIGNATURE")
+"""With one of these the environment says who we are, and no profile is asked."""
+_KEYS: Final = {
+    "access_key_id": "aws_access_key_id",
+    "secret_access_key": "aws_secret_access_key",
+    "session_token": "aws_session_token",
+}
+"""obstore's names, and those of a profile."""
+_NOT_SERVED: Final = ("role_arn", "sso_session", "sso_start_url", "credential_process", "login_session")
+
+Section = Mapping[str, str]
+
+
+def profile_files(environment: Mapping[str, str]) -> tuple[str, str]:
+    """Paths of the config file and of the credentials file."""
+    config = environment.get("AWS_CONFIG_FILE") or "~/.aws/config"
+    credentials = environment.get("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials"
+    return os.path.expanduser(config), os.path.expanduser(credentials)
+
+
+def s3_options(environment: Mapping[str, str], config: str = "", credentials: str = "") -> dict[str, str]:
+    """What obstore has to be told, by its names, given the text of both files. SettingsError."""
+    profile, services = _profile(environment, config, credentials)
+    region = environment.get("AWS_REGION") or environment.get("AWS_DEFAULT_REGION") or profile.get("region", "")
+    options = {"endpoint": _endpoint(environment, profile, services, region), "region": region}
+    if not any(environment.get(name) for name in _OWN_IDENTITY):
+        options |= _identity(environment, profile)
+    return {name: value for name, value in options.items() if value}
+
+
+def _profile(environment: Mapping[str, str], config: str, credentials: str) -> tuple[Section, Section]:
+    """What both files say of the profile, where the credentials file has the last word, and of the services that the
+    profile names."""
+    settings, secrets = _parsed(config), _parsed(credentials)
+    asked = _asked(environment)
+    name = asked or "default"
+    places = [(settings, f"profile {name}"), (secrets, name)]
+    if name == "default":
+        places.insert(0, (settings, name))
+    found = [parser[section] for parser, section in places if section in parser]
+    if asked and not found:
+        raise SettingsError(f"AWS_PROFILE names {asked!r}, and neither ~/.aws/config nor ~/.aws/credentials has it")
+    profile = {key: value for section in found for key, value in section.items()}
+    services = f"services {profile.get('services', '')}"
+    return profile, dict(settings.items(services)) if settings.has_section(services) else {}
+
+
+def _asked(environment: Mapping[str, str]) -> str:
+    """The profile that the environment asks for; empty: the default one, if there is any."""
+    return environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE") or ""
+
+
+def _parsed(text: str) -> configparser.RawConfigParser:
+    parser = configparser.RawConfigParser(default_section="", strict=False)
+    try:
+        parser.read_string(text)
+    except configparser.Error as error:
+        raise SettingsError(f"a file of AWS profiles cannot be read: {str(error).replace(chr(10), ' ')}") from None
+    return parser
+
+
+def _endpoint(environment: Mapping[str, str], profile: Section, services: Section, region: str) -> str:
+    """Empty: AWS's own."""
+    named = next((environment[name] for name in ENDPOINT_VARIABLES if environment.get(name)), "")
+    ignored = environment.get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") or profile.get("ignore_configured_endpoint_urls")
+    if (ignored or "").lower() == "true":
+        # Said in full, as obstore would otherwise take the variable.
+        return f"https://s3.{region or 'us-east-1'}.amazonaws.com" if named else ""
+    nested = (line.partition("=") for line in services.get("s3", "").splitlines())
+    of_s3 = next((value.strip() for name, _, value in nested if name.strip() == "endpoint_url"), "")
+    return named or of_s3 or profile.get("endpoint_url", "")
+
+
+def _identity(environment: Mapping[str, str], profile: Section) -> dict[str, str]:
+    """The profile's keys, if it has any. A default profile that has none leaves it to obstore."""
+    wants = next((name for name in _NOT_SERVED if name in profile), "")
+    if wants and not _asked(environment):
+        return {}
+    if wants:
+        raise SettingsError(
+            f"the AWS profile in use signs in by {wants}, which is not read; "
+            "`aws configure export-credentials --format env` gives variables that are"
+        )
+    return {name: profile[key] for name, key in _KEYS.items() if key in profile}

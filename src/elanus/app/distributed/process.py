@@ -1,0 +1,236 @@
+"""One process of a cluster, as `elanus run` starts it: the stores that all share, a way to the others, and one role.
+
+Nothing that must outlive the process is on its disk. The one folder it writes to, `cluster.cache`, holds what a later
+process may find useful and nobody misses; the root file system may be read-only.
+
+Stop: a proxy takes no new connections and lets its calls end; any other role first says that it wants to leave and
+hands over what it holds, for as long as `server.stop_grace_s` allows. Whoever is killed instead is missed when its
+lease ends.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+from functools import partial
+
+import elanus
+from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
+from elanus.app.config.store_urls import etcd_options, is_etcd, open_log, open_meta, open_objects
+from elanus.app.distributed.member import ClusterProcess
+from elanus.app.prefork.shared_metrics import TELL_S, Seat
+from elanus.app.server.access import control_access, lets_everybody_in
+from elanus.app.server.cluster_id import settle_cluster_id, settle_log
+from elanus.app.server.listener import ClientServer, client_server, listen
+from elanus.app.server.metrics import cpu_seconds, merged, resident_bytes
+from elanus.app.server.process import Host
+from elanus.app.server.roles import Footing, Roles
+from elanus.base.process.malloc_tuning import memory_share
+from elanus.base.runtime.periodic import Loop, Pace
+from elanus.link.transport import Link, StreamTransport, Tls
+from elanus.meta.etcd_maintenance import EtcdUpkeep, keep_history, unsafe
+from elanus.meta.store import MetaStore
+from elanus.nodes.protocols.contracts import Process, ProcessStatus
+from elanus.objects.cache import CacheLimits, open_cache
+from elanus.objects.store import ObjectStore
+from elanus.wire.serving.certificates import ends_ms
+
+KEEP_ALIVE_S_MIN = 0.25
+NO_LIMIT = 1 << 62
+CACHING_ROLES = ("query", "data")
+
+
+class Node:
+    """See the module's head; implements `serve.Server`."""
+
+    def __init__(self, role_name: str, settings: Settings, seat: Seat | None = None) -> None:
+        self.role_name = role_name
+        self.address = ""
+        self.metrics_port = -1
+        self._settings = settings
+        self._seat = seat
+        self._host = Host(settings)
+        self._host.fault = self.fault
+        self._started_s = self._host.doors.clock.monotonic_s()
+        self._leaving = False
+        self._wire: ClientServer | None = None
+
+    @classmethod
+    async def start(cls, role_name: str, settings: Settings, seat: Seat | None = None) -> Node:
+        """Reach the stores, join the cluster, serve. `seat`: of a proxy that shares its port with others.
+        UnavailableError, StorageError when a store does not answer."""
+        for name in ("meta", "store"):
+            if not getattr(settings.cluster, name):
+                raise SettingsError(f"cluster.{name} (--{name}) is needed: it says what the processes share")
+        node = cls(role_name, settings, seat)
+        try:
+            await node._host.unless_failed(node._open())
+        except BaseException:
+            await node._host.close()
+            raise
+        return node
+
+    # --- building ---------------------------------------------------------------------------------------------------
+    async def _open(self) -> None:
+        host, settings, cluster = self._host, self._settings, self._settings.cluster
+        if cluster.cache:
+            use_cache(cluster.cache)
+        host.prepare_libraries()
+        self._meta: MetaStore = await open_meta(host.doors, cluster.meta, os.environ)
+        if is_etcd(cluster.meta):
+            await self._look_at_etcd()
+        objects = await open_objects(host.doors, cluster.store, os.environ)
+        cluster_id = await settle_cluster_id(host.doors, self._meta, objects, meta_name=cluster.meta)
+        await settle_log(self._meta, cluster.wal)
+        footing = Footing(
+            host.doors,
+            self._meta,
+            await self._cached(objects),
+            open_log(host.doors, cluster.wal, objects),
+            host.events,
+            settings,
+            lambda: NO_LIMIT,
+            serving_threads=host.serving_threads,
+            building_threads=host.building_threads,
+            while_leading=self._keep_history if is_etcd(cluster.meta) and cluster.meta_history_s else None,
+            memory_share=memory_share,
+        )
+        transport = StreamTransport(
+            link_of(cluster, cluster_id, settings.server.stop_grace_s),
+            host.doors,
+            report=host.on_unexpected,
+            observe=host.metrics.observe,
+        )
+        if cluster.tls_certificate:
+            ends_at_ms = ends_ms(host.doors.files.read(absolute(cluster.tls_certificate)))
+            host.certificate_ends("cluster.tls_certificate", ends_at_ms)
+        transport.offer(Process, self)
+        self.process = await ClusterProcess.start(Roles(footing), transport, self.role_name)
+        self.address = self.process.address.partition("#")[0]
+        if self.process.proxy is not None:
+            self.process.proxy.offer_files(objects)
+            await self._listen()
+
+    async def _look_at_etcd(self) -> None:
+        """Tell of one that can lose what it has acknowledged. It is its owner's: with several members, or none of whose
+        machines ever fails, it may do."""
+        host = self._host
+        options = await etcd_options(host.doors, self._settings.cluster.meta, os.environ)
+        async with EtcdUpkeep(host.doors, options) as upkeep:
+            if told := unsafe((await upkeep.status()).version):
+                host.events.warning("etcd.unsafe", note=told)
+
+    async def _cached(self, objects: ObjectStore) -> ObjectStore:
+        """The objects behind the cache folder, for roles that read whole files; the log never reads through it."""
+        cluster = self._settings.cluster
+        if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
+            return objects
+        limits = CacheLimits(disk_bytes_max=cluster.cache_bytes_max)
+        return await open_cache(self._host.doors, objects, f"{absolute(cluster.cache)}/objects", limits)
+
+    async def _listen(self) -> None:
+        server, host = self._settings.server, self._host
+        assert self.process.proxy is not None
+        self._wire = client_server(self.process.proxy, host, server)
+        if self._settings.access.enabled:
+            await control_access(self._wire, self.process.proxy, self.process.node_id, host, self._settings)
+        self.address = await listen(self._wire, server, shares_port=self._seat is not None)
+        if self._seat is not None:
+            Loop(host.doors, "metrics for other processes", partial(self._tell, self._seat), Pace(TELL_S)).start(
+                at_once=True
+            )
+
+    async def _keep_history(self) -> None:
+        host, cluster = self._host, self._settings.cluster
+        async with EtcdUpkeep(host.doors, await etcd_options(host.doors, cluster.meta, os.environ)) as upkeep:
+            await keep_history(host.doors, host.events, upkeep, cluster.meta_history_s)
+
+    # --- while it runs ----------------------------------------------------------------------------------------------
+    def fault(self) -> str:
+        """Why the process cannot serve; empty when it can."""
+        return self._host.failure() or ("leaving" if self._leaving else "")
+
+    def metrics(self) -> bytes:
+        """Prometheus text; of other processes on the same port, too, as they were some seconds ago."""
+        own = self._host.metrics.render()
+        if self._seat is None:
+            return own
+        return merged(own, self._seat.others(self._host.doors.clock.monotonic_s()))
+
+    async def _tell(self, seat: Seat) -> None:
+        seat.write(self._host.metrics.render(), self._host.doors.clock.monotonic_s())
+
+    def warnings(self) -> tuple[str, ...]:
+        """What its operator should see to, though it can serve."""
+        return self._host.warnings()
+
+    async def wait_failed(self) -> None:
+        """Wait for a failure that ends the process, and raise it."""
+        await self._host.wait_failed()
+
+    async def process_status(self) -> ProcessStatus:
+        return ProcessStatus(
+            role=self.role_name,
+            version=elanus.__version__,
+            process_id=os.getpid(),
+            up_s=self._host.doors.clock.monotonic_s() - self._started_s,
+            resident_bytes=int(resident_bytes()),
+            cpu_s=cpu_seconds(),
+            client_address=self.address if self._wire is not None else "",
+            metrics_port=self.metrics_port,
+            fault=self.fault(),
+            certificates=self._host.certificates,
+            lets_everybody_in=self._wire is not None and lets_everybody_in(self._settings),
+        )
+
+    async def stop(self, grace_s: float) -> None:
+        """Leave as the module's head says."""
+        self._leaving = True
+        if self._wire is not None:
+            await self._wire.stop(grace_s)
+        elif not await self.process.drain(grace_s):
+            self._host.events.warning("node.drain_cut", role=self.role_name, grace_s=grace_s)
+        await self.process.stop()
+        await self._host.doors.stop_tasks()
+        await self._meta.close()
+        await self._host.close()
+
+
+def absolute(path: str) -> str:
+    """`path` from the root on."""
+    return os.path.abspath(path)
+
+
+def use_cache(folder: str) -> None:
+    """Let libraries keep compiled code and temporary files in this folder and nowhere else."""
+    for variable, name in (("TMPDIR", "temporary"), ("XDG_CACHE_HOME", "kept")):
+        path = os.path.join(absolute(folder), name)
+        os.makedirs(path, mode=0o700, exist_ok=True)
+        os.environ[variable] = path
+
+
+def link_of(cluster: ClusterSettings, cluster_id: str, grace_s: float = 0.0) -> Link:
+    """How a process with these settings reaches others and is reached."""
+    return Link(
+        f"unix:{cluster.unix_path}" if cluster.unix_path else f"{cluster.host}:{cluster.port}",
+        cluster_id,
+        advertise=cluster.advertise,
+        keep_alive_s=max(KEEP_ALIVE_S_MIN, cluster.lease_s / 4),
+        grace_s=grace_s,
+        tls=tls_of(cluster),
+    )
+
+
+def tls_of(cluster: ClusterSettings) -> Tls | None:
+    """What these settings say of TLS between processes; None where they name no certificate. SettingsError."""
+    if not cluster.tls_certificate:
+        return None
+    serving, calling = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    serving.verify_mode = ssl.CERT_REQUIRED
+    try:
+        for context in (serving, calling):
+            context.load_cert_chain(cluster.tls_certificate, cluster.tls_key)
+            context.load_verify_locations(cluster.tls_authority)
+    except OSError as error:
+        raise SettingsError(f"the certificates of cluster.tls_… cannot be used: {error}") from error
+    return Tls(serving, calling, cluster.tls_name)

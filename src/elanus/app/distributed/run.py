@@ -1,0 +1,119 @@
+"""`elanus run`: one role of a cluster in this process, or a proxy in several, on one port.
+
+Each of these is a proxy of the cluster like any other, with an id, a lease and an address for its peers. The first one
+has the port for probes, and tells there what all of them measure.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from typing import Final, NoReturn, TextIO
+
+from msgspec.structs import replace
+
+import elanus
+from elanus.app.config.settings import Settings, SettingsError
+from elanus.app.distributed.process import Node
+from elanus.app.prefork.launch import process_count
+from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
+from elanus.app.prefork.reuse_port import shared_port
+from elanus.app.prefork.shared_metrics import Seat, seats
+from elanus.app.server.serve import (
+    Companion,
+    Running,
+    complain_and_leave,
+    exit_code,
+    forever,
+    run_and_leave,
+    until_end_of_input,
+)
+from elanus.base.errors import ElanusError
+
+PORT_MAX: Final = 65535
+
+
+def run_role(role_name: str, settings: Settings, *, ends_with_input: bool, complaints: TextIO | None) -> NoReturn:
+    """Be one process of that role, or keep several, to the end. Why it ended is written to `complaints` (standard
+    error)."""
+    if role_name == "proxy":
+        try:
+            count = proxy_count(settings)
+            if count > 1:
+                with shared_port(settings.server) as port:
+                    settings = replace(settings, server=replace(settings.server, port=port))
+                    _Proxies(settings, count, complaints, ends_with_input=ends_with_input).keep()
+        except ElanusError as error:
+            complain_and_leave(error.message, exit_code(error), complaints)
+    until = until_end_of_input if ends_with_input else forever
+    _serve(role_name, settings, Companion(lambda _: None, until), complaints)
+
+
+def proxy_count(settings: Settings) -> int:
+    """How many processes serve clients on the port of a proxy. SettingsError."""
+    port, asked = settings.cluster.port, settings.server.processes
+    if port and not asked:
+        return 1  # Others may reach that port alone.
+    count = process_count(settings)
+    if port + count - 1 > PORT_MAX:
+        raise SettingsError(f"{count} processes take as many ports for their peers: cluster.port = {port} is too high")
+    return count
+
+
+def _serve(
+    role_name: str, settings: Settings, companion: Companion, complaints: TextIO | None, seat: Seat | None = None
+) -> NoReturn:
+    """One process, which says on standard output where it is."""
+    started: list[Node] = []
+
+    async def start(tree: Settings) -> Node:
+        started.append(await Node.start(role_name, tree, seat))
+        return started[0]
+
+    def announce(running: Running) -> None:
+        started[0].metrics_port = running.metrics_port
+        line = f"Elanus {elanus.__version__} {role_name} {started[0].process.node_id} on {running.address}"
+        if running.metrics_port >= 0:
+            line += f", metrics on port {running.metrics_port}"
+        sys.stdout.write(line + "\n")
+        sys.stdout.flush()
+        companion.ready(running)
+
+    run_and_leave(start, settings, Companion(announce, companion.until), complaints)
+
+
+class _Proxies:
+    """The proxies of one port."""
+
+    def __init__(self, settings: Settings, count: int, complaints: TextIO | None, *, ends_with_input: bool) -> None:
+        self._settings = settings
+        self._count = count
+        self._complaints = complaints
+        self._seats = seats(count)
+        self._keeper = ProcessKeeper(self._others, ends_with_input=ends_with_input)
+
+    def keep(self) -> NoReturn:
+        """Start them, and again whenever one has ended, until all are to end."""
+        self._keeper.run(self._process(1))
+
+    def _others(self, _: bytes) -> list[KeptProcess]:
+        # Whoever ends from now on comes back: that is for the journal, not for who waits to hear why all ended.
+        self._complaints = None
+        return [self._process(number) for number in range(2, self._count + 1)]
+
+    def _process(self, number: int) -> KeptProcess:
+        return KeptProcess(f"{number} of {self._count}", partial(self._begin, number))
+
+    def _begin(self, number: int) -> NoReturn:
+        beside = Companion(lambda _: self._keeper.tell(b"it serves"), forever)
+        _serve("proxy", self._settings_of(number), beside, self._complaints, self._seats[number])
+
+    def _settings_of(self, number: int) -> Settings:
+        """The ports for peers follow one another, and each has a socket of its own."""
+        server, cluster = self._settings.server, self._settings.cluster
+        unix_path = f"{cluster.unix_path}-{number}" if cluster.unix_path else ""
+        return replace(
+            self._settings,
+            server=server if number == 1 else replace(server, metrics_port=-1),
+            cluster=replace(cluster, port=cluster.port and cluster.port + number - 1, unix_path=unix_path),
+        )

@@ -1,0 +1,269 @@
+"""`elanus up`: a local cluster under one supervisor that starts, watches, restarts and stops the role processes.
+
+Each process is an `elanus run --supervised`. It ends when the supervisor does, however that comes: its standard input
+is a pipe from here, and it leaves when that closes. A process that dies is started again, after a pause that doubles
+while it keeps dying. One that has never served and ends because its settings or libraries are wrong ends the cluster
+instead: every start would end the same way, and so would the others'. An etcd of our own is watched in the same way.
+The stop goes from those who ask to those who are asked: proxies, coordinators, workers, and last that etcd.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shutil
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from elanus.app.config.settings import SettingsError
+from elanus.app.server.serve import COMPLAINT, EXIT_WRONG_SETTINGS
+from elanus.base.errors import UnavailableError
+from elanus.base.process.parent_death import end_with_parent
+from elanus.meta.etcd_maintenance import check_version
+
+PAUSE_S_MIN = 0.2
+PAUSE_S_MAX = 5.0
+STEADY_S = 10.0
+STOP_S_MAX = 20.0
+ETCD_READY_S_MAX = 30.0
+STOP_ORDER = (("proxy",), ("coordinator",), ("streaming", "query", "data"))
+NO_ETCD = (
+    "a cluster needs etcd for its metadata, and none is installed: apt-get install etcd-server, or put the program "
+    "etcd, 3.5.5 or later, on the path; or name a running one with --meta etcd://HOST:PORT/PREFIX"
+)
+
+Say = Callable[[str], object]
+
+
+@dataclass(frozen=True)
+class Plan:
+    """What to run: how many of each role, the shared stores, the folder for what is local, and flags for every process.
+    `port`: of the first proxy, the others follow; 0: free ones. `processes`: that serve each of these ports.
+    `sockets`: a folder for Unix sockets, on which the other roles listen; None: they listen where the flags say."""
+
+    counts: dict[str, int]
+    meta: str
+    store: str
+    folder: Path
+    port: int
+    flags: tuple[str, ...] = ()
+    processes: int = 1
+    sockets: Path | None = None
+
+
+class Child:
+    """One process, started as often as it dies."""
+
+    def __init__(self, role: str, name: str, command: Sequence[str], say: Say) -> None:
+        self.role = role
+        self.name = name
+        self.starts = 0
+        self.command = command
+        self._say = say
+        self._process: asyncio.subprocess.Process | None = None
+        self._stopping = asyncio.Event()
+        self._served = False
+        self._reason = ""
+
+    async def keep(self) -> None:
+        """Run it, again and again, until `stop`. SettingsError, in its words, when it can never serve as it is."""
+        pause_s = PAUSE_S_MIN
+        while not self._stopping.is_set():
+            started_s = time.monotonic()
+            self.starts += 1
+            code = await self._run()
+            if self._stopping.is_set():
+                return
+            reason = self._reason.strip() or f"ended with code {code}"
+            if code == EXIT_WRONG_SETTINGS and not self._served:
+                raise SettingsError(reason)
+            if time.monotonic() - started_s > STEADY_S:
+                pause_s = PAUSE_S_MIN
+            self._say(f"{self.name}: {reason}; starting again in {pause_s:g} s\n")
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._stopping.wait(), pause_s)
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+    async def _run(self) -> int:
+        pipe = asyncio.subprocess.PIPE
+        process = await asyncio.create_subprocess_exec(*self.command, stdin=pipe, stdout=pipe, start_new_session=True)
+        self._process = process
+        self._reason = ""
+        if self._stopping.is_set():
+            tell(process, signal.SIGTERM)
+        assert process.stdout is not None
+        async for words in process.stdout:
+            line = words.decode(errors="replace")
+            if self._reason or line.startswith(COMPLAINT):
+                self._reason += line.removeprefix(COMPLAINT)
+            else:
+                self._served = True
+                self._say(f"{self.name}: {line}")
+        return await process.wait()
+
+    async def stop(self) -> None:
+        """SIGTERM, then, after `STOP_S_MAX`, SIGKILL."""
+        self._stopping.set()
+        process = self._process
+        if process is None or process.returncode is not None:
+            return
+        tell(process, signal.SIGTERM)
+        try:
+            await asyncio.wait_for(process.wait(), STOP_S_MAX)
+        except TimeoutError:
+            tell(process, signal.SIGKILL)
+            await process.wait()
+
+
+class OwnEtcd(Child):
+    """An etcd, which says nothing and writes to a log file. It ends with this process, where the system can see to it
+    (Linux); elsewhere it outlives a supervisor that is killed, and has to be ended by hand."""
+
+    def __init__(self, command: Sequence[str], log: Path, say: Say) -> None:
+        super().__init__("etcd", "etcd", command, say)
+        self._log = log
+        self._served = True
+
+    async def _run(self) -> int:
+        before = end_with_parent() if sys.platform == "linux" else None
+        with self._log.open("ab") as log:
+            self._process = await asyncio.create_subprocess_exec(
+                *self.command, stdout=log, stderr=log, start_new_session=True, preexec_fn=before
+            )
+        if self._stopping.is_set():
+            tell(self._process, signal.SIGTERM)
+        return await self._process.wait()
+
+
+def tell(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
+    """Send a signal to a child. `Process.send_signal` looks first whether it has ended, and so takes its exit code away
+    from who waits for it."""
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(process.pid, number)
+
+
+def children(plan: Plan, say: Say) -> list[Child]:
+    """The role processes of a plan, not yet started."""
+    made = []
+    for role, count in plan.counts.items():
+        for number in range(1, count + 1):
+            name = f"{role} {number}"
+            command = [sys.executable, "-m", "elanus", "run", role, "--supervised"]
+            command += ["--meta", plan.meta, "--store", plan.store, "--metrics-port", "-1"]
+            command += ["--cache", str(plan.folder / "cache" / f"{role}-{number}")]
+            if role == "proxy":
+                command += ["--port", str(plan.port + number - 1 if plan.port else 0)]
+                command += ["--processes", str(plan.processes)]
+            elif plan.sockets is not None:
+                command += ["--set", f"cluster.unix_path={plan.sockets}/{role}-{number}"]
+            made.append(Child(role, name, [*command, *plan.flags], say))
+    return made
+
+
+def holds_sockets(folder: Path) -> bool:
+    """Whether Unix sockets can be in the folder, which is made. Some file systems that machines share have none."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    path = folder / "probe"
+    path.unlink(missing_ok=True)
+    try:
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.bind(str(path))
+        path.unlink()
+    except OSError:
+        return False
+    return True
+
+
+async def supervise(plan: Plan, say: Say) -> None:
+    """Run the plan until SIGTERM or SIGINT. SettingsError: a role cannot serve with what it was given."""
+    asked = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, asked.set)
+    async with contextlib.AsyncExitStack() as stack:
+        if not plan.meta:
+            plan = await _with_etcd(plan, stack, say)
+        (plan.folder / "cache").mkdir(parents=True, exist_ok=True)
+        if plan.sockets is not None and not holds_sockets(plan.sockets):
+            plan = replace(plan, sockets=None)
+        say(f"metadata on {plan.meta}, objects on {plan.store}\n")
+        running = children(plan, say)
+        keeping = [asyncio.create_task(child.keep()) for child in running]
+        asking = asyncio.create_task(asked.wait())
+        await asyncio.wait((asking, *keeping), return_when=asyncio.FIRST_COMPLETED)
+        asking.cancel()
+        for roles in STOP_ORDER:
+            await asyncio.gather(*(child.stop() for child in running if child.role in roles))
+        await asyncio.gather(*keeping)
+
+
+# --- an etcd of our own ---------------------------------------------------------------------------------------------
+def find_etcd() -> str:
+    """The etcd program: on the path, or beside this Python. SettingsError says how to get one."""
+    beside = Path(sys.executable).with_name("etcd")
+    found = shutil.which("etcd") or (str(beside) if beside.exists() else "")
+    if not found:
+        raise SettingsError(NO_ETCD)
+    return found
+
+
+async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, say: Say) -> Plan:
+    """Start an etcd with its data in the plan's folder, ended after everything else. UnsafeEtcdError."""
+    program = find_etcd()
+    check_version(await _version_of(program))
+    folder = plan.folder / "etcd"
+    folder.mkdir(parents=True, exist_ok=True)
+    client, peer = _free_ports(2)
+    url, peer_url = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
+    command = [program, "--data-dir", str(folder), "--listen-client-urls", url, "--advertise-client-urls", url]
+    command += ["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url]
+    command += ["--initial-cluster", f"default={peer_url}", "--force-new-cluster"]
+    etcd = OwnEtcd(command, plan.folder / "etcd.log", say)
+    keeping = asyncio.create_task(etcd.keep())
+
+    async def end() -> None:
+        await etcd.stop()
+        await keeping
+
+    stack.push_async_callback(end)
+    await _wait_listening(client, etcd)
+    return replace(plan, meta=f"etcd://127.0.0.1:{client}/elanus")
+
+
+async def _version_of(program: str) -> str:
+    """What an etcd says of itself: `etcd Version: 3.4.23` and more lines."""
+    asked = await asyncio.create_subprocess_exec(program, "--version", stdout=asyncio.subprocess.PIPE)
+    said, _ = await asked.communicate()
+    return said.decode(errors="replace").partition("\n")[0].rpartition(" ")[2]
+
+
+def _free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as stack:
+        probes = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for probe in probes:
+            probe.bind(("127.0.0.1", 0))
+        return [probe.getsockname()[1] for probe in probes]
+
+
+async def _wait_listening(port: int, etcd: OwnEtcd) -> None:
+    end_s = time.monotonic() + ETCD_READY_S_MAX
+    while time.monotonic() < end_s and etcd.starts < 2:
+        try:
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+        except OSError:
+            await asyncio.sleep(0.05)
+            continue
+        writer.close()
+        return
+    raise UnavailableError("the etcd that was started does not answer; its log is etcd.log in the data folder")
+
+
+def flag_words(flags: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+    """`--flag value` for each pair."""
+    return tuple(word for flag, value in flags for word in (flag, value))

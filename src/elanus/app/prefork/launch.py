@@ -1,0 +1,81 @@
+"""`elanus serve` in several processes on one port: one owns the store, and the others mirror it.
+
+An owner that was killed comes back, and its mirrors with it, as they are nothing without it. One that ends by itself
+has said why, and ends all.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from elanus.app.config.settings import Settings, SettingsError
+from elanus.app.embedded import runtime_folder
+from elanus.app.prefork.primary import Hosting, StoreOwner
+from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
+from elanus.app.prefork.read_worker import Mirror
+from elanus.app.prefork.reuse_port import shared_port
+from elanus.app.server.serve import COMPLAINT, Companion, Running, forever, run_and_leave
+from elanus.app.server.standalone import Standalone
+from elanus.base.errors import StorageError
+from elanus.base.runtime.system import available_cores
+
+CORES_MIN: Final = 4
+"""From so many on there is by itself one process for every two cores."""
+AUTOMATIC_MAX: Final = 8
+"""Every write is applied in every process, so that more of them pay only for who mostly reads."""
+
+
+def serve_together(settings: Settings, ready: Callable[[Running], None]) -> None:
+    """Serve in several processes, and leave with the owner's exit code; returns when there is to be but one. `ready` is
+    told, in the owner's process, when clients can call. SettingsError, StorageError, InUseError."""
+    count = process_count(settings)
+    if count == 1:
+        return
+    try:
+        folder = runtime_folder(os.path.realpath(settings.storage.data))
+    except (OSError, StorageError) as error:
+        if settings.server.processes:
+            raise StorageError(f"several processes need a folder for sockets: {error}") from error
+        sys.stderr.write(f"{COMPLAINT}warning: one process serves, for want of a folder for sockets: {error}\n")
+        return
+    with shared_port(settings.server) as port:
+        settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
+        keeper = ProcessKeeper(partial(_mirrors, settings, count), need_first=True)
+        hosting = Hosting(folder, lambda owner: keeper.tell(msgspec.json.encode(owner)))
+        start = partial(Standalone.start, hosting=hosting)
+        keeper.run(KeptProcess("owner", partial(run_and_leave, start, settings, Companion(ready, forever))))
+
+
+def _mirrors(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
+    """What joins the owner, which has told where. The port for probes is the owner's."""
+    owner = msgspec.json.decode(told, type=StoreOwner)
+    server = msgspec.structs.replace(settings.server, metrics_port=-1)
+    settings, beside = msgspec.structs.replace(settings, server=server), Companion(lambda _: None, forever)
+    return [
+        KeptProcess(f"mirror {slot}", partial(run_and_leave, partial(Mirror.start, owner, slot), settings, beside))
+        for slot in range(1, count)
+    ]
+
+
+def process_count(settings: Settings) -> int:
+    """How many processes are to serve. SettingsError when there can be but one and more are asked for."""
+    server, asked = settings.server, settings.server.processes
+    why = ""
+    if sys.platform != "linux":
+        why = "only Linux spreads the connections of one port over processes"
+    elif server.unix_path:
+        why = "one process listens on a Unix socket (server.unix_path)"
+    elif server.transport != "http":
+        why = "gRPC's own server (server.transport) shares no port"
+    if why:
+        if asked > 1:
+            raise SettingsError(f"server.processes = {asked}, but {why}: leave it at 1")
+        return 1
+    cores = available_cores()
+    return asked or (min(int(cores / 2), AUTOMATIC_MAX) if cores >= CORES_MIN else 1)

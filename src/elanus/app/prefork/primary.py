@@ -1,0 +1,74 @@
+"""What a standalone server needs so that other processes can serve its store, too, as mirrors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from elanus.app.config.settings import Settings
+from elanus.app.server.metrics import merged
+from elanus.app.server.process import Host
+from elanus.app.server.roles import AllRoles, Footing
+from elanus.link.transport import Link, StreamTransport
+from elanus.meta.manifests import Manifests
+from elanus.nodes.protocols.contracts import Coordinator, Streaming
+from elanus.nodes.read_workers.primary import Mirrors
+from elanus.nodes.read_workers.protocol import Origin
+from elanus.wal.worker_feed import FedLog
+
+
+class StoreOwner(msgspec.Struct, frozen=True):
+    """Where mirrors find the owner of a store: the address of its roles, and the folder for sockets."""
+
+    address: str
+    cluster_id: str
+    folder: str
+
+
+@dataclass(frozen=True, slots=True)
+class Hosting:
+    """Mirrors are wanted. `folder`: a private one for sockets; `tell`: hears where they can join."""
+
+    folder: str
+    tell: Callable[[StoreOwner], None]
+
+    def host(self, host: Host, settings: Settings, footing: Footing, cluster_id: str) -> HostedMirrors:
+        """Before the roles are made; they are to stand on the `footing` of what this gives."""
+        return HostedMirrors(self, host, settings, footing, cluster_id)
+
+
+class HostedMirrors:
+    """Those of one server."""
+
+    def __init__(self, hosting: Hosting, host: Host, settings: Settings, footing: Footing, cluster_id: str) -> None:
+        log = FedLog(footing.log)
+        self.footing = replace(footing, log=log)
+        self._hosting = hosting
+        self._settings = settings
+        self._cluster_id = cluster_id
+        link = Link(f"unix:{hosting.folder}/owner", cluster_id)
+        self._transport = StreamTransport(link, host.doors, report=host.on_unexpected, observe=host.metrics.observe)
+        manifests = Manifests(footing.doors, footing.meta, footing.objects)
+        self.mirrors = Mirrors(footing.doors, footing.events, manifests, log, self._transport)
+
+    async def open(self, roles: AllRoles) -> None:
+        """Let mirrors join."""
+        self.mirrors.start(roles.coordinator.leader.peers, controls_access=self._settings.access.enabled)
+        offered: dict[type, object] = {
+            Origin: self.mirrors,
+            Coordinator: roles.known_coordinator,
+            Streaming: roles.streaming,
+        }
+        address = await self._transport.serve(offered)
+        self._hosting.tell(StoreOwner(address, self._cluster_id, self._hosting.folder))
+
+    def metrics(self, own: bytes) -> bytes:
+        """Those of all processes; mirrors' have a label `process`, and are some seconds old."""
+        return merged(own, self.mirrors.metrics())
+
+    async def close(self, patience_s: float) -> None:
+        """Mirrors are told to stop by whoever started them: let them end first."""
+        await self.mirrors.until_left(patience_s)
+        await self._transport.close()

@@ -1,0 +1,209 @@
+"""Keeps several processes that serve as one, and starts again what ends.
+
+The process that was started loads everything and then only waits. The others are forked from it, so that they share the
+memory of what is loaded, and can be forked again at any time: no thread or event loop ever runs here. They end with it,
+however it ends (Linux sees to that), and so what they hold is free.
+
+One of them is first. Once it serves, the others are started, so that what keeps all of them from serving is said once.
+One that ends comes back after a pause that doubles while it keeps ending. One that fails while no other is there has
+said why, and ends all. So does the first one, whatever makes it leave, where the others are nothing without it.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import select
+import signal
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NoReturn
+
+from elanus.app.server.serve import COMPLAINT, EXIT_CUT, EXIT_FAILED, SAME_SIGNAL_S, leave
+from elanus.base.process.parent_death import end_with_parent
+from elanus.index.scan.faiss_kernels import library
+from elanus.wire.proto.messages import messages
+
+PAUSE_S_MIN: Final = 0.2
+PAUSE_S_MAX: Final = 30.0
+STEADY_S: Final = 10.0
+PIPE_BYTES: Final = 4096
+"""What a pipe takes, and gives, in one piece."""
+HANDLED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
+
+
+@dataclass(slots=True)
+class KeptProcess:
+    """A process to keep: `begin` is what it does. `pid` 0: it does not run now, and is due at `due_s`."""
+
+    name: str
+    begin: Callable[[], NoReturn]
+    pid: int = 0
+    started_s: float = 0.0
+    due_s: float = 0.0
+    pause_s: float = PAUSE_S_MIN
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send it if the process is there."""
+        if self.pid:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+
+class ProcessKeeper:
+    """See the module's head."""
+
+    def __init__(
+        self, others: Callable[[bytes], list[KeptProcess]], *, need_first: bool = False, ends_with_input: bool = False
+    ) -> None:
+        """`others` makes those, of what the first one tells. `need_first`: they are nothing without it, and so end and
+        begin with it. `ends_with_input`: the end of standard input is a signal to stop."""
+        self._others = others
+        self._need_first = need_first
+        self._ends_with_input = ends_with_input
+        self._processes: list[KeptProcess] = []
+        self._reading, self._writing = os.pipe()
+        os.set_blocking(self._reading, False)
+        self._stopped_s = 0.0
+        """When all were asked to end; 0: they are to stay."""
+        self._code = 0
+
+    def tell(self, what: bytes) -> None:
+        """In one of the processes: it serves. `what` says how others find it."""
+        os.write(self._writing, what)
+
+    def run(self, first: KeptProcess) -> NoReturn:
+        """Keep the processes until all are to end; leaves with the exit code that says how it went."""
+        self._processes = [first]
+        woken, waking = os.pipe()
+        os.set_blocking(waking, False)
+        os.set_blocking(woken, False)
+        signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
+        for number in HANDLED:
+            signal.signal(number, self._asked if number != signal.SIGCHLD else lambda *_: None)
+        # What each of them would load at its start.
+        library()
+        messages()
+        gc.collect()
+        gc.freeze()
+        heard = [woken, self._reading, *([sys.stdin.fileno()] if self._ends_with_input else [])]
+        while self._are_there() or not self._stopped_s:
+            self._start_due()
+            ready, _, _ = select.select(heard, [], [], self._until_due_s())
+            if woken in ready:
+                os.read(woken, PIPE_BYTES)
+            self._reap()
+            if self._reading in ready:
+                self._bring_others()
+            for given in set(ready) - {woken, self._reading}:
+                if not os.read(given, PIPE_BYTES):
+                    heard.remove(given)
+                    self._stop()
+        leave(self._code)
+
+    def _are_there(self) -> bool:
+        return any(process.pid for process in self._processes)
+
+    # --- starting ---------------------------------------------------------------------------------------------------
+    def _start_due(self) -> None:
+        now_s = time.monotonic()
+        for process in self._processes:
+            # A signal has to find either no process or one that is known, and none of the handlers in a new one.
+            signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
+            if not process.pid and process.due_s <= now_s and not self._stopped_s:
+                process.started_s = now_s
+                process.pid = self._fork(process.begin)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED)
+
+    def _until_due_s(self) -> float | None:
+        due_s = [process.due_s for process in self._processes if not process.pid]
+        return max(0.0, min(due_s) - time.monotonic()) if due_s and not self._stopped_s else None
+
+    def _fork(self, begin: Callable[[], NoReturn]) -> int:
+        keeper, tie = os.getpid(), end_with_parent(signal.SIGKILL)
+        sys.stdout.flush()
+        pid = os.fork()
+        if pid:
+            return pid
+        try:
+            os.setsid()
+            tie()
+            signal.set_wakeup_fd(-1)
+            for number in HANDLED:
+                signal.signal(number, signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED)
+            if os.getppid() == keeper:
+                begin()
+        finally:
+            if error := sys.exception():
+                sys.excepthook(type(error), error, error.__traceback__)
+            os._exit(EXIT_FAILED)
+
+    def _bring_others(self) -> None:
+        with suppress(BlockingIOError):  # It has ended since.
+            told = os.read(self._reading, PIPE_BYTES)
+            if len(self._processes) == 1:
+                self._processes += self._others(told)
+
+    # --- ending -----------------------------------------------------------------------------------------------------
+    def _asked(self, _number: int, _frame: object) -> None:
+        """The first signal asks all to end; a second one ends them."""
+        if not self._stopped_s:
+            self._stop()
+        elif time.monotonic() - self._stopped_s > SAME_SIGNAL_S:
+            for process in self._processes:
+                process.signal(signal.SIGKILL)
+            leave(EXIT_CUT)
+
+    def _stop(self) -> None:
+        """Ask all to end, once."""
+        if not self._stopped_s:
+            self._stopped_s = time.monotonic()
+            for process in self._processes:
+                process.signal(signal.SIGTERM)
+
+    def _reap(self) -> None:
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return
+            if not pid:
+                return
+            for process in [one for one in self._processes if one.pid == pid]:
+                self._ended(process, os.waitstatus_to_exitcode(status))
+
+    def _ended(self, process: KeptProcess, code: int) -> None:
+        now_s = time.monotonic()
+        if now_s - process.started_s > STEADY_S:
+            process.pause_s = PAUSE_S_MIN
+        process.pid, process.due_s = 0, now_s + process.pause_s
+        is_first = process is self._processes[0]
+        if is_first and self._need_first:
+            self._end_others()
+        if self._stopped_s:
+            if is_first or not self._need_first:
+                # SIGTERM itself ends only who has not begun.
+                self._code = max(self._code, code if code >= 0 or code == -signal.SIGTERM else EXIT_CUT)
+            return
+        has_said_why = code > 0 or (code == 0 and self._need_first)
+        if has_said_why and not self._are_there():
+            leave(code)
+        how = f"was ended by signal {-code}" if code < 0 else f"ended with code {code}"
+        sys.stderr.write(f"{COMPLAINT}process {process.name} {how}; starting it again in {process.pause_s:g} s\n")
+        process.pause_s = min(2 * process.pause_s, PAUSE_S_MAX)
+
+    def _end_others(self) -> None:
+        """Before anything else happens: what they serve may be outdated from now on."""
+        others = [one for one in self._processes[1:] if one.pid]
+        del self._processes[1:]
+        for process in others:
+            process.signal(signal.SIGKILL)
+        for process in others:
+            with suppress(ChildProcessError):
+                os.waitpid(process.pid, 0)
+        with suppress(BlockingIOError):
+            os.read(self._reading, PIPE_BYTES)  # where the first one was to be found

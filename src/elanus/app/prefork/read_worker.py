@@ -1,0 +1,158 @@
+"""A mirror: a process that serves clients on the port of the process that owns the store, and what that one serves.
+
+`nodes/read_workers/protocol.py` says what a mirror is and asks for. `MirrorRoles` connects its roles; `Mirror`
+is the server around them, on the owner's folder, to which it writes only what restores bring.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, cast
+
+from elanus.app.config.settings import Settings
+from elanus.app.prefork.primary import StoreOwner
+from elanus.app.server.access import control_access
+from elanus.app.server.listener import client_server, listen
+from elanus.app.server.process import Host
+from elanus.app.server.roles import Footing, Roles
+from elanus.base.errors import ReplyLostError, UnavailableError
+from elanus.base.process.malloc_tuning import memory_share
+from elanus.link.transport import Link, StreamTransport
+from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Streaming
+from elanus.nodes.protocols.transport import Transport
+from elanus.nodes.proxy.proxy import Proxy
+from elanus.nodes.read_workers.protocol import Origin, Teller
+from elanus.nodes.read_workers.worker import NearestReads, OriginLog, OriginMeta
+from elanus.nodes.streaming.read_worker import MirrorStreamingNode
+from elanus.objects.posix import open_posix
+
+OWNER_ID: Final = 1
+"""Of the only node that the owner's coordinator knows. A mirror has its own roles answer for it."""
+
+
+class MirrorRoles:
+    """The roles of a mirror, connected with one another and with the owner's."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        address: str,
+        make: Callable[[Origin], Roles],
+        name: str,
+        tell: Callable[[], bytes] = bytes,
+    ) -> None:
+        """`make` gives what makes the roles, with the owner's metadata and log. `name`: this mirror's. `tell` gives the
+        metrics of the process."""
+        self._transport = transport
+        self._tell = tell
+        self._name = name
+        self._origin = transport.connect(address, Origin)
+        roles = make(self._origin)
+        roles.streaming_kind = MirrorStreamingNode
+        coordinator = transport.connect(address, Coordinator)
+        streaming = roles.streaming(0)
+        assert isinstance(streaming, MirrorStreamingNode)
+        self.streaming = streaming
+        self.query = roles.query()
+        streaming.connect(coordinator, {OWNER_ID: self.query})
+        nearest = cast("Streaming", NearestReads(streaming, transport.connect(address, Streaming)))
+        self.proxy: Proxy = roles.proxy(coordinator, {OWNER_ID: nearest})
+        self.node_id = 0
+
+    async def join(self) -> None:
+        """Return when everything is served that the owner serves."""
+        roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, Teller: self}
+        offered = cast("dict[type, object]", roles)
+        self.node_id = await self._origin.join(self._name, await self._transport.serve(offered))
+
+    async def metrics(self) -> bytes:
+        """See `origin.Teller`."""
+        return self._tell()
+
+    async def leave(self) -> None:
+        """Serve nobody any more. The owner finds out by itself if it cannot be told."""
+        with suppress(UnavailableError, ReplyLostError):
+            await self._origin.leave(self._name)
+
+
+class Mirror:
+    """See the module's head; implements `serve.Server`."""
+
+    def __init__(self, settings: Settings, owner: StoreOwner, slot: int) -> None:
+        self._settings = settings
+        self._owner = owner
+        self._slot = slot
+        self._host = Host(settings)
+        self.address = ""
+
+    @classmethod
+    async def start(cls, owner: StoreOwner, slot: int, settings: Settings) -> Mirror:
+        """Join the owner and serve. `slot`: no other mirror that lives has the same."""
+        mirror = cls(settings, owner, slot)
+        await mirror._host.unless_failed(mirror._open())
+        return mirror
+
+    async def _open(self) -> None:
+        host, settings, owner = self._host, self._settings, self._owner
+        host.prepare_libraries()
+        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
+        objects = await open_posix(host.doors, f"{folder}/objects", shared=True)
+        link = Link(f"unix:{owner.folder}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s)
+        self._transport = StreamTransport(link, host.doors, report=host.on_unexpected, observe=host.metrics.observe)
+
+        name = host.doors.random.token()
+
+        def make(origin: Origin) -> Roles:
+            footing = Footing(
+                host.doors,
+                OriginMeta(origin),
+                objects,
+                OriginLog(host.doors, origin, name),
+                host.events,
+                settings,
+                partial(host.doors.files.free_bytes, folder),
+                serving_threads=host.serving_threads,
+                memory_share=memory_share,
+            )
+            return Roles(footing)
+
+        self.roles = MirrorRoles(self._transport, owner.address, make, name, self.metrics)
+        self.roles.proxy.offer_files(objects)
+        await self.roles.join()
+        await self._listen()
+
+    async def _listen(self) -> None:
+        server, proxy = self._settings.server, self.roles.proxy
+        self._wire = client_server(proxy, self._host, server)
+        if self._settings.access.enabled:
+            await control_access(self._wire, proxy, self.roles.node_id, self._host, self._settings)
+            self._host.doors.tasks.spawn(proxy.access.ask_for_ever(self.roles.node_id), name="hearing of rights")
+        self.address = await listen(self._wire, server, shares_port=True)
+
+    # --- while it runs ----------------------------------------------------------------------------------------------
+    def fault(self) -> str:
+        """Why it cannot serve; empty when it can."""
+        return self._host.failure()
+
+    def metrics(self) -> bytes:
+        """Prometheus text."""
+        return self._host.metrics.render()
+
+    def warnings(self) -> tuple[str, ...]:
+        """What its operator should see to, though it can serve."""
+        return self._host.warnings()
+
+    async def wait_failed(self) -> None:
+        """Wait for a failure that ends the process, and raise it."""
+        await self._host.wait_failed()
+
+    async def stop(self, grace_s: float) -> None:
+        """Refuse new calls and let those under way end."""
+        await self._wire.stop(grace_s)
+        await self.roles.leave()
+        await self._host.doors.stop_tasks()
+        await self._transport.close()
+        await self._host.close()

@@ -1,0 +1,69 @@
+"""Access control, as the settings want it, for the server that clients speak to."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Final
+
+from elanus.access.passwords import check_password, hashed, matches
+from elanus.access.policy import ROOT
+from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
+from elanus.app.server.listener import ClientServer
+from elanus.app.server.process import Host
+from elanus.base.errors import ElanusError
+from elanus.base.loopback import is_loopback
+from elanus.nodes.proxy.proxy import Proxy
+from elanus.wire.auth.authenticate import Logins
+from elanus.wire.auth.authorize import AccessGate
+
+WELL_KNOWN: Final = "Milvus"
+SALT_TOKENS: Final = 2
+"""Of eight bytes each."""
+
+
+async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: Host, settings: Settings) -> None:
+    """Put a gate before every call. SettingsError when everybody would have the key."""
+    doors = host.doors
+    if password := first_password(settings.access, os.environ):
+        salt = bytes.fromhex("".join(doors.random.token() for _ in range(SALT_TOKENS)))
+        await proxy.access.coordinator.set_first_password(await doors.compute.run_aside(hashed, password, salt))
+    await proxy.access.ask(node_id)
+    root = proxy.rights().user(ROOT)
+    if is_wide(settings.server) and root is not None and matches(WELL_KNOWN, root.password_hash):
+        raise SettingsError(
+            f"root has the password that everybody knows, and other machines can reach {settings.server.host}: for a "
+            f"new store name a file with another one (access.root_password_file) or set {ROOT_PASSWORD_VARIABLE}; for "
+            "one that has users start with --host 127.0.0.1, change the password of root, and start again"
+        )
+    wire.control_access(AccessGate(proxy, Logins(doors)))
+
+
+def lets_everybody_in(settings: Settings) -> bool:
+    """Whether other machines can reach the port and nobody asks who they are."""
+    return is_wide(settings.server) and not settings.access.enabled and not settings.server.tls_authority
+
+
+def is_wide(server: ServerSettings) -> bool:
+    """Whether other machines can reach the port."""
+    return not server.unix_path and not is_loopback(server.host)
+
+
+def first_password(access: AccessSettings, environment: Mapping[str, str]) -> str:
+    """What root is to have in a new store; empty where nothing is said. SettingsError."""
+    password, source = environment.get(ROOT_PASSWORD_VARIABLE, ""), ROOT_PASSWORD_VARIABLE
+    if access.root_password_file:
+        source = f"access.root_password_file = {access.root_password_file}"
+        try:
+            with open(access.root_password_file, encoding="utf-8") as file:
+                password = file.readline().rstrip("\r\n")
+        except (OSError, UnicodeDecodeError) as error:
+            raise SettingsError(f"{source} cannot be read: {type(error).__name__}") from error
+        if not password:
+            raise SettingsError(f"{source}: its first line is empty; write the password there")
+    if password:
+        try:
+            check_password(password)
+        except ElanusError as error:
+            raise SettingsError(f"{source}: {error.message}") from error
+    return password

@@ -1,0 +1,70 @@
+"""The server that Milvus clients speak to, as the settings want it."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from elanus.app.config.settings import ServerSettings
+from elanus.app.server.process import Host
+from elanus.base.runtime.periodic import Loop, Pace
+from elanus.nodes.proxy.proxy import Proxy
+from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates
+from elanus.wire.serving.http_server import HttpServer
+
+if TYPE_CHECKING:
+    from elanus.wire.serving.grpc_server import GrpcServer
+
+ClientServer: TypeAlias = "HttpServer | GrpcServer"
+
+GRPC_SERVER: Final = "elanus.wire.serving.grpc_server"
+"""Loaded where the settings want it: nobody else waits for gRPC."""
+LOOK_S: Final = 2.0
+"""Between looks at the certificate's files."""
+
+
+def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientServer:
+    """Made, and not listening yet. gRPC's own server offers no backups. CertificateError."""
+    report, observe, age_s_max = host.on_unexpected, host.metrics.observe, settings.connection_age_s_max
+    server: ClientServer
+    if settings.transport == "grpc":
+        host.events.warning("server.without_rest", transport="grpc")
+        kind = import_module(GRPC_SERVER).GrpcServer
+        server = kind(proxy, host.doors, report=report, observe=observe, connection_age_s_max=age_s_max)
+    else:
+        allowed = frozenset(one.strip() for one in settings.web_origins.split(",") if one.strip())
+        server = HttpServer(
+            proxy, host.doors, report=report, observe=observe, connection_age_s_max=age_s_max, web_origins=allowed
+        )
+        if proxy.files is not None:
+            server.offer_backups(proxy.files)
+    if settings.tls_certificate:
+        names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
+        files = CertificateFiles(*(os.path.abspath(name) if name else "" for name in names))
+        certificates = Certificates(host.doors, files)
+        server.encrypt(certificates)
+        Loop(host.doors, "certificates", partial(_look, host, certificates), Pace(LOOK_S)).start(at_once=True)
+    return server
+
+
+async def listen(wire: ClientServer, settings: ServerSettings, *, shares_port: bool = False) -> str:
+    """Take clients on the host and port of the settings; gives the address. `shares_port`: other processes take them
+    there, too, which gRPC's own server does not. InUseError."""
+    wanted = (f"{settings.host}:{settings.port}",)
+    if isinstance(wire, HttpServer):
+        ports = await wire.start(wanted, shares_port=shares_port)
+    else:
+        ports = await wire.start(wanted)
+    return f"{settings.host}:{ports[0]}"
+
+
+async def _look(host: Host, certificates: Certificates) -> None:
+    """Tell when the certificate ends, and take what has changed in the files."""
+    host.certificate_ends("server.tls_certificate", certificates.current.ends_ms)
+    try:
+        if await certificates.refresh():
+            host.events.info("certificate.changed")
+    except CertificateError as error:
+        host.events.warning("certificate.refused", reason=error.message, note="the one before stays in use")

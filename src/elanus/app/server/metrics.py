@@ -1,0 +1,102 @@
+"""What `/metrics` says about a server: its calls, what its parts count, and the process it lives in.
+
+Names follow Prometheus: a unit last, counters in `_total`. The page is made when it is asked for; between scrapes a
+call costs two dictionary look-ups.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import elanus
+from elanus.base.telemetry.metrics import METRICS, Registry
+
+STATM = Path("/proc/self/statm")
+READS = frozenset(("Search", "HybridSearch", "Query"))
+"""Calls that long work is to hold up least."""
+
+
+class ServerMetrics:
+    """One server's registry. Roles may add families of their own to `registry`."""
+
+    def __init__(self, fault: Callable[[], str]) -> None:
+        """`fault` says why the server cannot serve, empty when it can."""
+        self.registry = Registry()
+        self.read_count = 0
+        """Reads that were answered."""
+        self._calls = self.registry.counter(
+            "elanus_calls_total", "Calls answered, by method and Milvus error code (0: success).", ("method", "code")
+        )
+        self._seconds = self.registry.histogram(
+            "elanus_call_seconds", "Time from a decoded request to its encoded answer.", ("method",)
+        )
+        self.loop_delayed = (
+            self.registry.histogram(
+                "elanus_loop_delay_seconds", "How late the event loop came to what was due: what every call waits."
+            )
+            .of()
+            .observe
+        )
+        self.certificates = self.registry.gauge(
+            "elanus_certificate_end_seconds", "When a certificate expires, in seconds since 1970.", ("setting",)
+        )
+        self.registry.gauge("elanus_info", "Always 1; the label is the version.", ("version",)).of(
+            elanus.__version__
+        ).set(1)
+        self.registry.gauge("elanus_up", "1 while the server can serve.").of().ask(lambda: 0.0 if fault() else 1.0)
+        self.registry.gauge("elanus_resident_bytes", "Memory of the process.").of().ask(resident_bytes)
+        self.registry.gauge("elanus_cpu_seconds", "Processor time of the process since its start.").of().ask(
+            cpu_seconds
+        )
+
+    def observe(self, method: str, code: int, seconds: float) -> None:
+        """Count one answered call."""
+        if method in READS:
+            self.read_count += 1
+        self._calls.of(method, str(code)).inc()
+        self._seconds.of(method).observe(seconds)
+
+    def render(self) -> bytes:
+        """Prometheus text: this server's, and what is counted by the process."""
+        return (self.registry.render() + METRICS.render()).encode()
+
+
+def merged(own: bytes, others: Mapping[str, bytes]) -> bytes:
+    """One page of those of several processes: each sample of another one has its key as the label `process`."""
+    families: dict[str, list[str]] = {}
+    for process, page in (("", own), *others.items()):
+        name, is_known = "", False
+        for line in page.decode().splitlines():
+            if line.startswith("# HELP "):
+                name = line.split(" ", 3)[2]
+                is_known = name in families
+            if not line.startswith("#"):
+                families[name].append(_labelled(line, process) if process else line)
+            elif not is_known:
+                families.setdefault(name, []).append(line)
+    return "".join(f"{line}\n" for lines in families.values() for line in lines).encode()
+
+
+def _labelled(sample: str, process: str) -> str:
+    name, brace, rest = sample.partition("{")
+    if brace:
+        return f'{name}{{process="{process}",{rest}'
+    name, _, value = sample.partition(" ")
+    return f'{name}{{process="{process}"}} {value}'
+
+
+def resident_bytes() -> float:
+    """Resident memory now; its peak where the system does not tell."""
+    try:
+        return float(STATM.read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024.0
+
+
+def cpu_seconds() -> float:
+    """User and system time."""
+    used = resource.getrusage(resource.RUSAGE_SELF)
+    return used.ru_utime + used.ru_stime

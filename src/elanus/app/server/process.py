@@ -1,0 +1,148 @@
+"""What every server process has under it, whatever it serves: doors, events, metrics, and the failure that ends it."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Coroutine
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+from threadpoolctl import threadpool_limits
+
+from elanus.app.config.settings import Settings
+from elanus.app.server import certificate_expiry, log_format
+from elanus.app.server.metrics import ServerMetrics
+from elanus.base.errors import Action, ElanusError, InvariantError
+from elanus.base.jit import Announcement
+from elanus.base.process.malloc_tuning import keep_heap_small
+from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TURN_S, take_turns
+from elanus.base.runtime.system import RealDoors, available_cores, real_doors
+from elanus.base.telemetry.events import Events, Level
+from elanus.base.telemetry.loop_lag import LoopWatch
+from elanus.index.scan.faiss_kernels import ask_for_no_signals, initialize_thread
+from elanus.model.skip_pandas import leave_pandas_out
+
+HELD_TOLD_EVERY_S: Final = 60.0
+
+
+class Host:
+    """One per process. `fault` is told by the server: why it cannot serve now."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.serving_threads = settings.compute.serving_threads or available_cores()
+        self.building_threads = settings.index.build_threads or available_cores()
+        LONG_WORK.spared_cores = settings.index.spared_cores
+        take_turns(SHORT_TURN_S)  # and with this thread those that it starts, but for the background's
+        self.doors: RealDoors = real_doors(
+            self.on_failure,
+            on_fault=self.on_fault,
+            cores=self.serving_threads,
+            initialize_serving=initialize_thread,
+            initialize_background=partial(take_turns, 0),
+        )
+        level = Level[settings.logging.level.upper()]
+        self.events = Events(self.doors.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
+        self.metrics = ServerMetrics(lambda: self.fault())
+        self.fault = self.failure
+        self._watch = LoopWatch(self._on_beat, self._on_held)
+        self._told_s = float("inf")
+        """When a held loop was last told of; not while nobody can be served yet."""
+        self.certificates: dict[str, int] = {}
+        """When those of this process end, in milliseconds since 1970, by the setting that names the file."""
+        self._warned_ms: dict[str, int] = {}
+
+    def prepare_libraries(self) -> None:
+        """Bound the threads and the memory of the numeric libraries, before any is used."""
+        Announcement.tell = self._on_compiling
+        leave_pandas_out()
+        initialize_thread()
+        ask_for_no_signals()
+        keep_heap_small()
+        threadpool_limits(1, user_api="blas")
+        pa.set_memory_pool(pa.system_memory_pool())
+
+    def _on_compiling(self, kernel: str) -> None:
+        note = "once per installation, for seconds; a DISKANN build waits for it, searches do not"
+        self.events.warning("kernel.compiling", kernel=kernel, note=note)
+
+    def _on_beat(self, late_s: float) -> None:
+        """Told a few times a second how late the event loop came."""
+        self.metrics.loop_delayed(late_s)
+        LONG_WORK.look(self.metrics.read_count)
+
+    # --- certificates -----------------------------------------------------------------------------------------------
+    def certificate_ends(self, setting: str, at_ms: int) -> None:
+        """Told when it is loaded, and now and then. Warns once a day before the end."""
+        self.certificates[setting] = at_ms
+        self.metrics.certificates.of(setting).set(at_ms / 1000)
+        now_ms = self.doors.clock.now_ms()
+        if now_ms >= self._warned_ms.get(setting, 0) + certificate_expiry.DAY_MS:
+            for warning in certificate_expiry.warnings({setting: at_ms}, now_ms):
+                self._warned_ms[setting] = now_ms
+                self.events.warning("certificate.ends", note=warning)
+
+    def warnings(self) -> tuple[str, ...]:
+        """What the operator should see to, though all is well now."""
+        return certificate_expiry.warnings(self.certificates, self.doors.clock.now_ms())
+
+    # --- failing ----------------------------------------------------------------------------------------------------
+    def _on_held(self, seconds: float, place: str) -> None:
+        """A step held the event loop, so that nobody was served meanwhile; told once a minute at most."""
+        now_s = self.doors.clock.monotonic_s()
+        if now_s - self._told_s >= HELD_TOLD_EVERY_S:
+            self._told_s = now_s
+            self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
+
+    def on_failure(self, name: str, error: BaseException) -> None:
+        """A task died: the process ends."""
+        self.events.error("task.failed", task=name, error=repr(error))
+        self.fail(error)
+
+    def on_fault(self, name: str, error: BaseException) -> None:
+        """Some work ended by an error that nobody foresaw; the process goes on."""
+        frames = traceback.extract_tb(error.__traceback__)
+        place = f"{frames[-1].filename}:{frames[-1].lineno}" if frames else ""
+        self.events.error("work.failed", work=name, error=repr(error), place=place)
+
+    def on_unexpected(self, error: BaseException) -> None:
+        """A call failed in a way that its contract does not foresee. A broken invariant ends the process."""
+        self.events.error("call.failed", error=repr(error))
+        if isinstance(error, InvariantError) or (isinstance(error, ElanusError) and error.action is Action.CORRUPTED):
+            self.fail(error)
+
+    def fail(self, error: BaseException) -> None:
+        """End the process with this error; the first one counts."""
+        if not self._failed.done():
+            self._failed.set_exception(error)
+
+    def failure(self) -> str:
+        """What ends the process; empty while nothing does."""
+        return str(self._failed.exception()) if self._failed.done() else ""
+
+    async def unless_failed(self, starting: Coroutine[Any, Any, None]) -> None:
+        """Take the steps of a start, or raise as soon as a task has died: what they wait for may never come."""
+        task = asyncio.create_task(starting)
+        try:
+            await asyncio.wait((task, self._failed), return_when=asyncio.FIRST_COMPLETED)
+            if not task.done():
+                await self.wait_failed()
+        finally:
+            task.cancel()
+            await asyncio.wait((task,))
+        await task
+        self._told_s = float("-inf")
+
+    async def wait_failed(self) -> None:
+        """Wait for a failure that ends the process, and raise it."""
+        await asyncio.shield(self._failed)
+
+    async def close(self) -> None:
+        """Stop all tasks and threads."""
+        self._watch.close()
+        await self.doors.stop_tasks()
+        self.doors.close()
+        if self._failed.done():
+            self._failed.exception()

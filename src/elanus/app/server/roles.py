@@ -1,0 +1,225 @@
+"""Makes the roles of a process from what the process stands on. Whoever runs Elanus makes them here: a server with all
+roles, a process of a cluster, the worlds of tests and the simulator.
+
+`Footing` is what differs between them (which stores, doors and settings); nothing below this module knows the shape.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass
+from functools import cached_property, partial
+from typing import Any, Protocol, TypeVar, cast
+
+from elanus.app.config.object_store_urls import StoreUrlError, open_place, parse_places
+from elanus.app.config.settings import Settings, SettingsError
+from elanus.base.addresses import parse_origins
+from elanus.base.process.malloc_tuning import machine_memory_bytes
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.telemetry.events import Events
+from elanus.functions.contract import Services
+from elanus.functions.providers.models import Models
+from elanus.meta.store import MetaStore
+from elanus.nodes.cluster.coordinator_client import sole_coordinator
+from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
+from elanus.nodes.coordinator.election import Candidate, Lead, SoleLead
+from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
+from elanus.nodes.coordinator.leader import Leader, LeaderLimits
+from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
+from elanus.nodes.protocols.spill import Spills
+from elanus.nodes.proxy.proxy import Proxy
+from elanus.nodes.proxy.shard_router import PATIENCE_S
+from elanus.nodes.query.node import QueryNode
+from elanus.nodes.streaming.flush import Storage
+from elanus.nodes.streaming.node import StreamingLimits, StreamingNode
+from elanus.objects.export_locations import Places
+from elanus.objects.store import ObjectStore
+from elanus.search.execute import Execution
+from elanus.text.grpc_tokenizer import Callees
+from elanus.wal.log import Log
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Footing:
+    """What one process stands on. `free_bytes`: room left on the disk of the log, where it has one. `threads`: how many
+    serve, and how many build. `while_leading`: runs in whichever process has the active coordinator.
+    `memory_share`: what the process holds of the memory it may use."""
+
+    doors: Doors
+    meta: MetaStore
+    objects: ObjectStore
+    log: Log
+    events: Events
+    settings: Settings
+    free_bytes: Callable[[], int]
+    serving_threads: int = 1
+    building_threads: int = 1
+    while_leading: Callable[[], Coroutine[Any, Any, None]] | None = None
+    memory_share: Callable[[], float] = float
+
+
+class Border(Protocol):
+    """How a role looks to the others."""
+
+    def __call__(self, role: object, protocol: type[T]) -> T:
+        """The role, by what `protocol` lists."""
+        ...
+
+
+def no_border(role: object, protocol: type[T]) -> T:
+    """Roles call one another directly."""
+    return cast("T", role)
+
+
+@dataclass(frozen=True, slots=True)
+class AllRoles:
+    """Every role in one process, connected; it serves once its coordinator leads (`Roles.lead_alone`).
+    `known_coordinator`: as its callers have it."""
+
+    streaming: StreamingNode
+    query: Mapping[int, QueryNode]
+    data: DataNode
+    coordinator: CoordinatorRole
+    proxy: Proxy
+    known_coordinator: Coordinator
+
+
+class Roles:
+    """Makes the roles of one process. To break one, a test overrides the method that makes it, or names another kind of
+    node."""
+
+    streaming_kind: Callable[..., StreamingNode] = StreamingNode
+    query_kind: Callable[..., QueryNode] = QueryNode
+    data_kind: Callable[..., DataNode] = DataNode
+
+    def __init__(self, footing: Footing) -> None:
+        self.footing = footing
+        self.execution = Execution(footing.doors.compute, footing.doors.random, footing.serving_threads)
+
+    @cached_property
+    def services(self) -> Services:
+        """What functions reach the world by. SettingsError."""
+        doors, settings = self.footing.doors, self.footing.settings.models
+        try:
+            allowance = settings.allowance(os.environ)
+            Callees.allowed = parse_origins(settings.tokenizers)
+        except ValueError as error:
+            raise SettingsError(f"a setting of models is wrong: {error}") from error
+        return Services(doors, Models(doors, allowance, settings.timeout_s, settings.calls_max))
+
+    def streaming(self, node_id: int) -> StreamingNode:
+        """A streaming node; still to be connected."""
+        footing = self.footing
+        settings = footing.settings
+        storage = Storage(footing.doors, footing.meta, footing.objects, footing.free_bytes, footing.memory_share)
+        limits = StreamingLimits(
+            growing_bytes_max=settings.segment.flush_bytes_max,
+            growing_bytes_stop=settings.segment.growing_bytes_max,
+            growing_idle_s=settings.segment.flush_idle_s,
+            free_bytes_min=settings.storage.free_bytes_min,
+            retention_ms=settings.compaction.retention_ms,
+            interim_indexes=settings.index.interim_enabled,
+            segment_ratio=settings.index.segment_ratio,
+            memory_share_slow=settings.quotas.memory_share_slow,
+            memory_share_max=settings.quotas.memory_share_max,
+        )
+        return self.streaming_kind(node_id, storage, footing.log, self.execution, limits, footing.events)
+
+    def query(self) -> QueryNode:
+        """A query node."""
+        footing = self.footing
+        return self.query_kind(
+            footing.doors,
+            footing.objects,
+            self.execution,
+            footing.settings.segment.loaded_bytes_max,
+            interim_indexes=footing.settings.index.interim_enabled,
+            process_bytes_max=machine_memory_bytes(),
+        )
+
+    def data(self) -> DataNode:
+        """A data node."""
+        footing = self.footing
+        limit = machine_memory_bytes()
+        return self.data_kind(
+            footing.doors, footing.objects, footing.building_threads, footing.memory_share, limit, self.services
+        )
+
+    def proxy(
+        self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = PATIENCE_S
+    ) -> Proxy:
+        """A proxy that repeats for so long what waits for a shard."""
+        limits = self.footing.settings.quotas.limits()
+        return Proxy(self.footing.doors, coordinator, streaming, patience_s, limits, self.services)
+
+    def spills(self) -> Spills:
+        """How large results reach other processes."""
+        cluster = self.footing.settings.cluster
+        return Spills(self.footing.doors, self.footing.objects, cluster.reply_bytes_max, cluster.spill_ttl_s)
+
+    def coordinator(self, peers: Peers, *, adopts: bool) -> CoordinatorRole:
+        """A coordinator that leads once it is elected. `adopts`: owners may live on from an earlier lead."""
+        settings = self.footing.settings
+        compaction = settings.compaction
+        background = BackgroundLimits(
+            segment_bytes_max=settings.segment.segment_bytes_max,
+            retention_ms=compaction.retention_ms,
+            compacts=compaction.enabled,
+            merge_count_min=compaction.segment_count_min,
+            deleted_ratio_min=compaction.deleted_ratio_min,
+        )
+        limits = LeaderLimits(background, settings.log.pchannel_count, adopts, settings.quotas.limits().storage)
+        return CoordinatorRole(lambda lead: self.leader(lead, peers, limits))
+
+    def leader(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:
+        """The coordinator's state and loops for that lead."""
+        if self.footing.while_leading is not None:
+            lead.ground.doors.tasks.spawn(self.footing.while_leading(), name="while leading")
+        return Leader(lead, peers, limits)
+
+    def surroundings(self, node_id: int) -> Surroundings:
+        """What a coordinator stands on. SettingsError."""
+        footing = self.footing
+        try:
+            allowed = parse_places(footing.settings.storage.places)
+        except StoreUrlError as error:
+            raise SettingsError(f"the setting storage.places is wrong: {error.message}") from error
+        places = Places(footing.objects, allowed, partial(open_place, footing.doors, os.environ))
+        return Surroundings(node_id, footing.doors, footing.meta, footing.objects, footing.events, places)
+
+    # --- all in one process -----------------------------------------------------------------------------------------
+    def together(self, node_id: int, query_count: int = 1, border: Border = no_border) -> AllRoles:
+        """One of each role under one id, and more query nodes under the next ones."""
+        streaming, data = self.streaming(node_id), self.data()
+        query = {number: self.query() for number in range(node_id, node_id + query_count)}
+        known_streaming = {node_id: border(streaming, Streaming)}
+        known_query = {number: border(node, Query) for number, node in query.items()}
+        known_proxies: dict[int, ProxyCache] = {}
+        peers = Peers(known_streaming, known_query, {node_id: border(data, Data)}, known_proxies)
+        coordinator = self.coordinator(peers, adopts=False)
+        known_coordinator = sole_coordinator(self.footing.doors.clock, border(coordinator, Coordinator))
+        streaming.connect(known_coordinator, known_query)
+        proxy = self.proxy(known_coordinator, known_streaming)
+        known_proxies[node_id] = border(proxy, ProxyCache)
+        return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator)
+
+    async def lead_alone(self, node_id: int, coordinator: CoordinatorRole) -> SoleLead:
+        """Elect the only coordinator there can be, and return when everything is served. Leave the lead before the
+        other roles are closed: what is done in it needs them."""
+        lead = SoleLead(Candidate(self.surroundings(node_id)), coordinator, self.lead_ended)
+        await lead.start()
+        return lead
+
+    def lead_ended(self, reason: str) -> None:
+        """Another coordinator leads from now on, or this one anew."""
+        self.footing.events.warning("coordinator.lead_ended", reason=reason)
+
+
+MakeRoles = Callable[[Footing], Roles]
+"""`Roles`, or a kind of it that a test wants."""

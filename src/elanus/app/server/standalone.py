@@ -1,0 +1,151 @@
+"""The composition root of the standalone shape: every role in one process, by direct calls, on one folder.
+
+Built bottom-up and taken down in the opposite order. The folder's layout: `LOCK` (held while the process lives),
+`meta.db` (catalog), `wal/` (log files), `objects/` (sealed data).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from functools import partial
+
+from elanus.app.config.settings import Settings
+from elanus.app.prefork.primary import HostedMirrors, Hosting
+from elanus.app.server.access import control_access
+from elanus.app.server.cluster_id import settle_cluster_id
+from elanus.app.server.data_directory import take_folder
+from elanus.app.server.listener import client_server, listen
+from elanus.app.server.process import Host
+from elanus.app.server.roles import Footing, Roles, no_border
+from elanus.base.process.directory_lock import FolderLock
+from elanus.base.process.malloc_tuning import memory_share
+from elanus.meta.local import LocalMetaStore
+from elanus.meta.sqlite import open_sqlite
+from elanus.model.channel import pchannel_name
+from elanus.nodes.streaming.read_worker import OriginStreamingNode
+from elanus.objects.posix import PosixObjectStore, open_posix
+from elanus.wal.local.log import FileLog
+
+NODE_ID = 1
+
+
+class Standalone:
+    """A running server. `start` makes one, `stop` ends it."""
+
+    def __init__(self, settings: Settings, lock: FolderLock, hosting: Hosting | None = None) -> None:
+        self._settings = settings
+        self._hosting = hosting
+        self._hosted: HostedMirrors | None = None
+        self._lock = lock
+        self._host = Host(settings)
+        self._host.fault = self.fault
+        self.doors = self._host.doors
+        self.events = self._host.events
+        self.address = ""
+
+    @classmethod
+    async def start(cls, settings: Settings, hosting: Hosting | None = None) -> Standalone:
+        """Open the folder, recover, and serve; with `hosting`, beside mirrors. InUseError; CorruptedError naming the
+        file; DiskFullError."""
+        folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
+        lock = take_folder(folder)
+        try:
+            server = cls(settings, lock, hosting)
+            await server._host.unless_failed(server._open(folder))
+        except BaseException:
+            lock.release()
+            raise
+        return server
+
+    # --- building ---------------------------------------------------------------------------------------------------
+    async def _open(self, folder: str) -> None:
+        self.meta: LocalMetaStore = await open_sqlite(self.doors, f"{folder}/meta.db")
+        self.objects: PosixObjectStore = await open_posix(
+            self.doors, f"{folder}/objects", partial(self._host.on_failure, "object store")
+        )
+        cluster_id = await settle_cluster_id(self.doors, self.meta, self.objects, meta_name="meta.db")
+        self._host.prepare_libraries()
+        footing, border = self._footing(folder), no_border
+        if self._hosting is not None:
+            self._hosted = self._hosting.host(self._host, self._settings, footing, cluster_id)
+            footing, border = self._hosted.footing, self._hosted.mirrors.border
+        roles = Roles(footing)
+        if self._hosted is not None:
+            roles.streaming_kind = OriginStreamingNode
+        self.roles = roles.together(NODE_ID, border=border)
+        self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
+        await self._listen()
+
+    def _footing(self, folder: str) -> Footing:
+        settings, doors = self._settings, self.doors
+        log = FileLog(
+            doors,
+            f"{folder}/wal",
+            file_bytes_max=settings.log.file_bytes_max,
+            guard=self._lock.check,
+            events=self.events,
+        )
+        return Footing(
+            doors,
+            self.meta,
+            self.objects,
+            log,
+            self.events,
+            settings,
+            partial(doors.files.free_bytes, folder),
+            serving_threads=self._host.serving_threads,
+            building_threads=self._host.building_threads,
+            memory_share=memory_share,
+        )
+
+    async def _listen(self) -> None:
+        server, proxy = self._settings.server, self.roles.proxy
+        proxy.offer_files(self.objects)
+        self._wire = client_server(proxy, self._host, server)
+        if self._settings.access.enabled:
+            await control_access(self._wire, proxy, NODE_ID, self._host, self._settings)
+            self.doors.tasks.spawn(proxy.access.ask_for_ever(NODE_ID), name="hearing of rights")
+        if server.unix_path:
+            self.address = f"unix:{server.unix_path}"
+            await self._wire.start((self.address,))
+        else:
+            self.address = await listen(self._wire, server, shares_port=self._hosted is not None)
+        if self._hosted is not None:
+            await self._hosted.open(self.roles)
+
+    # --- while it runs ----------------------------------------------------------------------------------------------
+    def fault(self) -> str:
+        """Why the server cannot serve; empty when it can."""
+        if self._host.failure():
+            return self._host.failure()
+        names = map(pchannel_name, range(self._settings.log.pchannel_count))
+        closed = [name for name in names if not self.roles.streaming.is_open(name)]
+        return f"channels without a log: {', '.join(closed)}" if closed else ""
+
+    def metrics(self) -> bytes:
+        """Prometheus text."""
+        own = self._host.metrics.render()
+        return own if self._hosted is None else self._hosted.metrics(own)
+
+    def warnings(self) -> tuple[str, ...]:
+        """What its operator should see to, though it can serve."""
+        return self._host.warnings()
+
+    async def wait_failed(self) -> None:
+        """Wait for a failure that ends the server, and raise it."""
+        await self._host.wait_failed()
+
+    async def stop(self, grace_s: float) -> None:
+        """Refuse new calls, let those under way end, close every file. Everything acknowledged is in the log."""
+        if self._hosted is None:
+            await self._wire.stop(grace_s)
+        else:
+            await asyncio.gather(self._wire.stop(grace_s), self._hosted.close(grace_s))
+        if not self._host.failure():
+            await self._lead.leave()
+        await self.roles.streaming.close()
+        await self.doors.stop_tasks()
+        await self.meta.close()
+        await self._host.close()
+        self._lock.release()

@@ -1,0 +1,1 @@
+"""Operating-system process facilities: cgroups, locks, subprocesses, allocator tuning."""

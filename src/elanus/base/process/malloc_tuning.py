@@ -1,0 +1,72 @@
+"""A small heap: an allocator keeps what was freed, and the process stays as large as its peak.
+
+Linux with glibc only; elsewhere both functions do nothing. The numbers are parameters of `mallopt(3)`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from functools import cache
+from pathlib import Path
+from typing import Any, Final
+
+from elanus.base.limits import KIB, MIB
+from elanus.base.process.cgroups import group_files
+
+_ARENA_MAX: Final = -8
+_MMAP_THRESHOLD: Final = -3
+_TRIM_THRESHOLD: Final = -1
+_LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.max", "memory": "/sys/fs/cgroup/memory/{}/memory.limit_in_bytes"}
+_STATUS: Final = Path("/proc/self/status")
+ARENAS: Final = 2
+LARGE_BYTES: Final = 4 * MIB
+"""Blocks of this size are mapped one by one and go back to the system when freed."""
+
+
+def _glibc() -> Any:
+    library = ctypes.CDLL(None) if sys.platform == "linux" else None
+    return library if hasattr(library, "malloc_trim") else None
+
+
+_GLIBC: Final = _glibc()
+
+
+@cache
+def _limit_files() -> tuple[Path, ...]:
+    return group_files(_LIMITS)
+
+
+def machine_memory_bytes() -> int:
+    """What this process may use: the machine's memory, or its control group's limit where that is less."""
+    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")] if hasattr(os, "sysconf") else []
+    for path in _limit_files():
+        text = path.read_text(encoding="ascii").strip() if path.is_file() else ""
+        found += [int(text)] if text.isdigit() else []
+    return min(found, default=0)
+
+
+def memory_share() -> float:
+    """What this process holds of the memory that it may use. Pages of mapped files do not count, as the system takes
+    them back. 0 where the system does not tell."""
+    try:
+        lines = _STATUS.read_text(encoding="ascii", errors="replace").splitlines()
+    except OSError:
+        return 0.0
+    held_kib = next((int(line.split()[1]) for line in lines if line.startswith("RssAnon:")), 0)
+    return held_kib * KIB / max(machine_memory_bytes(), 1)
+
+
+def keep_heap_small() -> None:
+    """Few arenas, and large blocks outside of them; before threads start."""
+    if _GLIBC is not None:
+        _GLIBC.mallopt(_ARENA_MAX, ARENAS)
+        _GLIBC.mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
+        _GLIBC.mallopt(_TRIM_THRESHOLD, LARGE_BYTES)
+
+
+def release_memory() -> None:
+    """Return freed memory to the system; some milliseconds, off the event loop."""
+    if _GLIBC is not None:
+        _GLIBC.malloc_trim(0)

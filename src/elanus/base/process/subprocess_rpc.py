@@ -1,0 +1,127 @@
+"""A process beside this one that answers messages one after another: for code that may take its time and its memory, or
+crash, without this one's suffering.
+
+Both ends stand here. They speak over the standard input and output of the companion, which ends when its input does,
+and so never outlives who started it. A frame is its length in four bytes, then the content; an answer begins with a
+byte that tells an error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+from asyncio.subprocess import PIPE, Process
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from elanus.base.errors import Action, ElanusError, OverloadedError
+from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.interfaces import Doors, Job
+
+PENDING_MAX: Final = 1024
+START_S_MAX: Final = 600.0
+"""Until the first answer, for which a companion may load, or even fetch, a lot."""
+ANSWER_S_MAX: Final = 120.0
+_LENGTH_BYTES: Final = 4
+_ANSWER, _ERROR = b"\x00", b"\x01"
+
+
+class CompanionError(ElanusError):
+    """The companion raised an error, ended, or took too long. It may well answer the next message."""
+
+    code = 2
+    action = Action.RETRY
+
+
+class CompanionProcess:
+    """Started for the first message, and again for the next one after it ended. `name` is for errors."""
+
+    def __init__(self, doors: Doors, name: str, command: Sequence[str]) -> None:
+        self._doors = doors
+        self._name = name
+        self._command = command
+        self._waiting: deque[tuple[bytes, asyncio.Future[bytes]]] = deque()
+        self._more = asyncio.Event()
+        self._job: Job | None = None
+
+    async def ask(self, message: bytes) -> bytes:
+        """Its answer. CompanionError, OverloadedError."""
+        if len(self._waiting) >= PENDING_MAX:
+            raise OverloadedError(f"{self._name}: too many calls wait")
+        outcome = open_outcome()
+        self._waiting.append((message, outcome))
+        self._more.set()
+        if self._job is None or self._job.done():
+            self._job = self._doors.tasks.spawn(self._keep(), name=self._name)
+        answer: bytes = await outcome
+        if answer[:1] == _ERROR:
+            raise CompanionError(f"{self._name}: {answer[1:].decode(errors='replace')}")
+        return answer[1:]
+
+    async def _keep(self) -> None:
+        try:
+            while True:
+                await self._more.wait()
+                await self._live()
+        finally:
+            for _, outcome in self._waiting:
+                settle(outcome, CompanionError(f"{self._name}: the server stops"))
+
+    async def _live(self) -> None:
+        """One process, from its start to the first message that it leaves without an answer."""
+        process: Process | None = None
+        within_s = START_S_MAX
+        try:
+            while True:
+                await self._more.wait()
+                message, outcome = self._waiting[0]
+                if not outcome.done():
+                    process = process or await asyncio.create_subprocess_exec(
+                        *self._command, stdin=PIPE, stdout=PIPE, start_new_session=True
+                    )
+                    settle(outcome, await self._doors.tasks.timeout(within_s, _exchange(process, message)))
+                    within_s = ANSWER_S_MAX
+                self._drop_first()
+        except (OSError, EOFError, TimeoutError) as error:
+            reason = f"no answer in {within_s:.0f} s" if isinstance(error, TimeoutError) else "its process ended"
+            settle(self._waiting[0][1], CompanionError(f"{self._name}: {reason}"))
+            self._drop_first()
+        finally:
+            if process is not None:
+                with contextlib.suppress(ProcessLookupError):
+                    process.kill()
+                await process.wait()
+
+    def _drop_first(self) -> None:
+        self._waiting.popleft()
+        if not self._waiting:
+            self._more.clear()
+
+
+async def _exchange(process: Process, message: bytes) -> bytes:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.write(len(message).to_bytes(_LENGTH_BYTES))
+    process.stdin.write(message)
+    await process.stdin.drain()
+    length = int.from_bytes(await process.stdout.readexactly(_LENGTH_BYTES))
+    return await process.stdout.readexactly(length)
+
+
+def answer_messages(answer: Callable[[bytes], bytes]) -> None:
+    """What the companion does: answer until its input ends. An error of `answer` is its answer. What anything prints
+    goes to standard error."""
+    answers = os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)
+    messages = sys.stdin.buffer
+    while length := messages.read(_LENGTH_BYTES):
+        message = messages.read(int.from_bytes(length))
+        try:
+            told = _ANSWER + answer(message)
+        except Exception as error:  # whatever it is, whoever asked is told
+            told = _ERROR + f"{type(error).__name__}: {error}".encode(errors="replace")
+        answers.write(len(told).to_bytes(_LENGTH_BYTES) + told)
+        answers.flush()

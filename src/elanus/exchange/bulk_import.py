@@ -1,0 +1,136 @@
+"""Many rows into a collection of a store on this machine: its server takes them from files, by import jobs.
+
+Rows that are sent are written to the disk three times and more: to the log, to segments, and again as these are merged.
+An import makes segments at once. The files are Arrow's, which the server maps and uses as they are.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+from uuid import uuid4
+
+import pyarrow as pa
+import pyarrow.ipc
+
+from elanus.base.errors import ElanusError
+from elanus.base.limits import GIB
+from elanus.exchange.client import MilvusServer, key_values
+from elanus.model.imports import WAIT_FOR_INDEX, ImportState
+from elanus.wire.convert.imports import STATES
+from elanus.wire.proto.messages import messages
+
+FOLDER: Final = "handed-over"
+"""Among the store's objects. All that is in it is ours."""
+FILE_BYTES: Final = 4 * GIB
+"""After so many a file ends, and is taken in before the next one is written."""
+LOOK_S: Final = 0.05
+LOOK_S_MAX: Final = 1.0
+
+
+def hand_over(
+    client: Any, objects: str, collection: str, batches: Iterable[pa.RecordBatch], progress: Callable[[int], None]
+) -> int:
+    """Bring all rows into the collection; how many there are. `objects`: the folder with the store's objects.
+    `progress` is told a number of rows: those that are written down count half. ElanusError, in the server's words
+    where it finds something wrong."""
+    server, written, taken_in = MilvusServer(client), 0, 0
+
+    def counted() -> Iterator[pa.RecordBatch]:
+        nonlocal written
+        for batch in batches:
+            yield batch
+            written += batch.num_rows
+            progress((written + taken_in) // 2)
+
+    with shared_folder(f"{objects}/{FOLDER}"):
+        rest = alike(counted())
+        first = next(rest, None)
+        while first is not None:
+            name = f"{FOLDER}/{uuid4().hex}.arrow"
+            try:
+                count, first = _write(f"{objects}/{name}", first, rest)
+                for percent in _taken_in(server, collection, name):
+                    progress((written + taken_in + count * percent // 100) // 2)
+            except Exception as error:
+                if not hasattr(error, "message"):  # those of pymilvus have one, as ours do
+                    raise
+                there = f" ({taken_in:,} rows before them are written)" if taken_in else ""
+                raise ElanusError(error.message.replace(name, "the table") + there) from error
+            finally:
+                with suppress(FileNotFoundError):
+                    os.remove(f"{objects}/{name}")
+            taken_in += count
+    return taken_in
+
+
+@contextmanager
+def shared_folder(path: str) -> Iterator[None]:
+    """Have the folder while files are in it. Those that are left there by somebody who was killed go first: everybody
+    holds a lock that ends with the process, and who gets it alone is the only one."""
+    os.makedirs(path, exist_ok=True)
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        with suppress(BlockingIOError):
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            for name in os.listdir(path):
+                os.remove(f"{path}/{name}")
+        fcntl.flock(descriptor, fcntl.LOCK_SH)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _write(path: str, first: pa.RecordBatch, others: Iterator[pa.RecordBatch]) -> tuple[int, pa.RecordBatch | None]:
+    """A file of this batch and those after it that have the same types, as many as it may hold: how many rows these
+    are, and the next batch."""
+    count, batch = 0, first
+    with pa.OSFile(path, "wb") as file, pa.ipc.new_file(file, first.schema) as writer:
+        while True:
+            writer.write_batch(batch)
+            count += batch.num_rows
+            batch = next(others, None)
+            if batch is None or batch.schema != first.schema or file.tell() >= FILE_BYTES:
+                return count, batch
+
+
+def alike(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """With the types of the batch before, as far as these hold the same values: each change of types is a file more."""
+    known: pa.Schema | None = None
+    for given in batches:
+        batch = given
+        if known is not None and given.schema != known and all(map(_may_hold, known.types, given.schema.types)):
+            with suppress(pa.ArrowException):  # a whole number that no float is equal to
+                batch = given.cast(known)
+        known = batch.schema
+        yield batch
+
+
+def _may_hold(known: pa.DataType, given: pa.DataType) -> bool:
+    if pa.types.is_large_list(known) and pa.types.is_large_list(given):
+        return _may_hold(known.value_type, given.value_type)
+    are_numbers = pa.types.is_float64(known) and pa.types.is_integer(given)
+    return bool(known == given or pa.types.is_null(given) or are_numbers)
+
+
+def _taken_in(server: MilvusServer, collection: str, name: str) -> Iterator[int]:
+    """Have the server import a file; how much of it is done, in percent, until all is."""
+    options = key_values({WAIT_FOR_INDEX: "false"})
+    request = messages().ImportRequest(collection_name=collection, files=[name], options=options)
+    reply = server.call("Import", request.SerializeToString(), is_repeatable=False)
+    (job_id,) = messages().ImportResponse.FromString(reply).tasks
+    question, pause_s = messages().GetImportStateRequest(task=job_id).SerializeToString(), LOOK_S
+    while True:
+        told = messages().GetImportStateResponse.FromString(server.call("GetImportState", question))
+        infos = {pair.key: pair.value for pair in told.infos}
+        if told.state == STATES[ImportState.FAILED]:
+            raise ElanusError(infos["failed_reason"])
+        yield int(infos["progress_percent"])
+        if told.state == STATES[ImportState.COMPLETED]:
+            return
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, LOOK_S_MAX)

@@ -1,0 +1,128 @@
+"""Calls of a Milvus server over the connection of a pymilvus client, as bytes: columns go in and out without becoming
+rows of Python objects.
+
+What is used of pymilvus beside its public classes stands here: the channel that a client has opened, which adds its
+user, its database and, for a client of `elanus.connect`, the search for a living helper.
+"""
+
+from __future__ import annotations
+
+import inspect
+import time
+from collections.abc import Mapping
+from operator import attrgetter, methodcaller
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from elanus.base.errors import ElanusError, OutcomeUnknownError
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
+from elanus.model.types import DataType
+from elanus.wire.convert.schemas import decode_schema
+from elanus.wire.proto import reader
+from elanus.wire.proto.messages import SERVICE, messages
+
+ATTEMPTS_MAX: Final = 75
+PAUSE_S: Final = 0.01
+PAUSE_S_MAX: Final = 3.0
+_RATE_LIMIT: Final = 8
+_NEVER_SENT: Final = "failed to connect to all addresses"
+"""gRPC's words when no connection could be made, so that nothing can have happened."""
+_STATUS: Final = 1
+
+_connection_of = methodcaller("_get_connection")
+_context_of = methodcaller("_generate_call_context")
+_channel_of = attrgetter("_final_channel")
+
+
+class MilvusServer:
+    """The server of one client."""
+
+    def __init__(self, client: Any) -> None:
+        if not hasattr(client, "_get_connection") or inspect.iscoroutinefunction(getattr(client, "insert", None)):
+            raise TypeError(f"a pymilvus.MilvusClient is wanted, not {type(client).__name__}")
+        self._client = client
+
+    def call(self, method: str, request: bytes, *, is_repeatable: bool = True) -> bytes:
+        """The reply, whose status says success. MilvusException. Calls that were turned away are made again; one whose
+        outcome is unknown only if it `is_repeatable`."""
+        import grpc
+
+        pause_s = PAUSE_S
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            try:
+                reply: bytes = self._invoke(method, request)
+                refusal = refusal_in(reply)
+                if refusal is None:
+                    return reply
+                if refusal.code != _RATE_LIMIT or attempt == ATTEMPTS_MAX:
+                    refuse(refusal.code, refusal.reason)
+            except grpc.RpcError as error:
+                said = f"{error.code().name}: {error.details()}"
+                is_away = error.code() is grpc.StatusCode.UNAVAILABLE
+                if is_away and not is_repeatable and _NEVER_SENT not in said:
+                    refuse(OutcomeUnknownError.code, f"the outcome of {method} is unknown, read before writing: {said}")
+                if not is_away or attempt == ATTEMPTS_MAX:
+                    refuse(ElanusError.code, f"{method} failed: {said}")
+            time.sleep(pause_s)
+            pause_s = min(3 * pause_s, PAUSE_S_MAX)
+        raise AssertionError("the last attempt returns or raises")
+
+    def _invoke(self, method: str, request: bytes) -> Any:
+        # Asked for each time: pymilvus opens another channel where a server has moved.
+        call = _channel_of(_connection_of(self._client)).unary_unary(f"/{SERVICE}/{method}")
+        return call(request, metadata=self._metadata())
+
+    def _metadata(self) -> Any:
+        """The database, where this pymilvus sends it with each call and not by its channel."""
+        return _context_of(self._client).to_grpc_metadata() if hasattr(self._client, "_generate_call_context") else None
+
+    def describe(self, collection: str) -> tuple[CollectionSchema, int]:
+        """The schema, with its dynamic field, and the collection's id."""
+        request = messages().DescribeCollectionRequest(collection_name=collection)
+        reply = messages().DescribeCollectionResponse.FromString(
+            self.call("DescribeCollection", request.SerializeToString())
+        )
+        schema = decode_schema(reply.schema.SerializeToString())
+        if schema.enable_dynamic_field and schema.dynamic is None:
+            dynamic = FieldSchema(0, DYNAMIC_FIELD_NAME, DataType.JSON, is_dynamic=True)
+            schema = msgspec.structs.replace(schema, fields=(*schema.fields, dynamic))
+        return schema, int(reply.collectionID)
+
+    def remember_write(self, collection: str, timestamp: int) -> None:
+        """Let reads of this client at the level Session see it."""
+        from pymilvus.client import ts_utils
+
+        database = _context_of(self._client).get_db_name() if hasattr(self._client, "_generate_call_context") else ""
+        told = (collection, timestamp, _connection_of(self._client).server_address, database)
+        # Earlier versions know one server and one database.
+        ts_utils.update_collection_ts(*told[: len(inspect.signature(ts_utils.update_collection_ts).parameters)])
+
+
+class ServerRefusal(msgspec.Struct, frozen=True):
+    """What a server says that does not do what it was asked."""
+
+    code: int
+    reason: str
+
+
+def refusal_in(reply: bytes) -> ServerRefusal | None:
+    """The status of any reply, which is its first field; None for success."""
+    found = reader.first(reply, 0, len(reply), _STATUS)
+    if not found or found[-1].number != _STATUS:
+        return None
+    status = messages().Status.FromString(reply[found[-1].value : found[-1].stop])
+    code = status.code or status.error_code
+    return ServerRefusal(code, status.reason) if code else None
+
+
+def refuse(code: int, reason: str) -> NoReturn:
+    """Raise what pymilvus raises."""
+    import pymilvus
+
+    raise pymilvus.MilvusException(code=code, message=reason)
+
+
+def key_values(pairs: Mapping[str, object]) -> list[Any]:
+    """Parameters of a request."""
+    return [messages().KeyValuePair(key=key, value=str(value)) for key, value in pairs.items()]

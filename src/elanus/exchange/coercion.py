@@ -1,0 +1,184 @@
+"""Pieces of a file as batches for `write`: each column becomes what its field takes, and rows that hold anything else
+are told by line and column."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.base.limits import JSON_BYTES_MAX, TEXT_BYTES_MAX
+from elanus.exchange.proposal import PLACEHOLDER, FieldProposal, Proposal
+from elanus.exchange.table_detection import Piece, RowFault
+from elanus.exchange.value_parsing import Converted, Spelling, convert, documents, trimmed
+from elanus.model.columns import Mask
+from elanus.model.schema import DYNAMIC_FIELD_NAME
+from elanus.model.types import DataType
+from elanus.rows.schema import INTEGER_RANGES
+
+_VALUE_SHOWN: Final = 60
+_KEYS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_BYTES_MAX: Final = {DataType.JSON: JSON_BYTES_MAX, DataType.TEXT: TEXT_BYTES_MAX}
+
+
+class Fitted(NamedTuple):
+    """The rows that can be written, and those that cannot."""
+
+    batch: pa.RecordBatch
+    faults: tuple[RowFault, ...]
+
+
+def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> Fitted:
+    """The fields of the proposal for these rows of a `TableSource`."""
+    rows = len(piece.lines)
+    is_right = np.ones(rows, np.bool_)
+    columns: dict[str, pa.Array] = {}
+    faults = list(piece.faults)
+    for name, field in proposal.fields.items():
+        if field.auto:
+            continue
+        source = field.source or name
+        array = piece.columns.get(source)
+        if name == PLACEHOLDER and array is None:
+            columns[name] = pa.FixedSizeListArray.from_arrays(
+                pa.array(np.zeros(rows * field.dim, np.float32)), field.dim
+            )
+            continue
+        if array is None:
+            array = pa.nulls(rows, pa.large_string())
+        if field.data_type is DataType.JSON:
+            given = _documents(array, is_text=is_text, is_json=is_json)
+        elif is_text:
+            given = convert(field.data_type, array, proposal.spelling)
+        elif field.undeclared and field.data_type is DataType.TIMESTAMPTZ:
+            given = _right(array)  # a text stays one, whatever time it names
+        else:
+            given = _typed(field, array, proposal.spelling)
+        problems = _problems(field, array, given, needs_text=name == proposal.embed)
+        if name == DYNAMIC_FIELD_NAME:
+            problems = (*problems, (~_are_objects(given.values), "this is no object"))
+        is_plain_text = field.data_type.is_string and not field.nullable
+        columns[name] = pc.fill_null(given.values, "") if is_plain_text else given.values
+        for is_wrong, problem in problems:
+            found = is_wrong & is_right
+            faults += [_fault(file, piece, source, place, problem) for place in np.flatnonzero(found).tolist()]
+            is_right &= ~is_wrong
+    batch = pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
+    batch = batch if is_right.all() else batch.filter(pa.array(is_right))
+    return Fitted(_with_undeclared(batch, proposal), tuple(faults))
+
+
+def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatch:
+    """The columns without a field as the objects of the dynamic one, which have no key for what is absent."""
+    fields = {name: field for name, field in proposal.fields.items() if field.undeclared}
+    if not fields:
+        return batch
+    values = {name: batch[name].to_pylist() for name in fields}
+    rows = [_KEYS.decode(text or "{}") for text in values.pop(DYNAMIC_FIELD_NAME, None) or [None] * batch.num_rows]
+    for name, column in values.items():
+        is_document = fields[name].data_type is DataType.JSON
+        for row, value in zip(rows, column, strict=True):
+            if value is not None:
+                row[name] = msgspec.Raw(value.encode()) if is_document else value
+    columns = {name: batch[name] for name in batch.schema.names if name not in fields}
+    texts = [msgspec.json.encode(row).decode() for row in rows]
+    return pa.RecordBatch.from_pydict({**columns, DYNAMIC_FIELD_NAME: pa.array(texts, pa.large_string())})
+
+
+def _are_objects(values: pa.Array) -> Mask:
+    return np.asarray(pc.fill_null(pc.match_substring_regex(values, r"^\s*\{"), True))
+
+
+def _fault(file: str, piece: Piece, column: str, place: int, problem: str) -> RowFault:
+    cells = {name: array[place].as_py() for name, array in piece.columns.items()}
+    value = cells.get(column)
+    shown = "" if value is None else f": {str(value)[:_VALUE_SHOWN]!r}"
+    texts = ("" if cell is None else str(cell) for cell in cells.values())
+    return RowFault(file, int(piece.lines[place]), column, problem + shown, tuple(texts))
+
+
+def _problems(
+    field: FieldProposal, array: pa.Array, given: Converted, *, needs_text: bool
+) -> Sequence[tuple[Mask, str]]:
+    """Rows at fault, by what is wrong with them."""
+    kind, values = field.data_type, given.values
+    is_absent = np.asarray(values.is_null()) & given.is_right
+    found: list[tuple[Mask, str]] = [(~given.is_right, f"this is no {kind.label}")]
+    if needs_text:
+        found.append((is_absent, "there is no text to embed"))
+    elif not field.nullable and (field.key or not kind.is_string):
+        found.append((is_absent, "there is no value"))
+    if pa.types.is_null(values.type):
+        return found
+    if kind.is_string or kind is DataType.JSON:
+        bytes_max = _BYTES_MAX.get(kind, field.max_length)
+        found.append((_is(pc.greater, pc.binary_length(values), bytes_max), f"longer than {bytes_max} bytes"))
+    elif kind.is_integer and kind is not DataType.INT64:
+        low, high = INTEGER_RANGES[kind]
+        found.append((_is(pc.less, values, low) | _is(pc.greater, values, high), f"not in {low} to {high}"))
+    elif kind is DataType.ARRAY and _is_list(values.type):
+        lengths = pc.list_value_length(values)
+        found.append((_is(pc.greater, lengths, field.max_capacity), f"more than {field.max_capacity} values"))
+    elif kind.is_vector and kind is not DataType.SPARSE_FLOAT_VECTOR and _is_list(values.type):
+        width = field.dim // 8 if kind is DataType.BINARY_VECTOR else field.dim
+        found.append((_is(pc.not_equal, pc.list_value_length(values), width), f"a vector here has {width} numbers"))
+    return found
+
+
+def _is(compare: Callable[[Any, int], Any], numbers: Any, limit: int) -> Mask:
+    return np.asarray(pc.fill_null(compare(numbers, limit), False))
+
+
+def _is_list(kind: pa.DataType) -> bool:
+    return bool(pa.types.is_large_list(kind) or pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind))
+
+
+def _typed(field: FieldProposal, array: pa.Array, spelling: Spelling) -> Converted:
+    """A column that knows its type, for a field that may want another."""
+    kind = field.data_type
+    if pa.types.is_large_binary(array.type):  # documents
+        array = array.cast(pa.large_string())
+    is_text = pa.types.is_large_string(array.type)
+    if pa.types.is_null(array.type):
+        return _right(array)
+    if kind.is_string and not is_text:
+        texts = array.cast(pa.large_string()) if not pa.types.is_nested(array.type) else None
+        return _right(texts or pa.array([_document(value) for value in array.to_pylist()], pa.large_string()))
+    if kind.is_number and pa.types.is_floating(array.type):
+        array = pc.if_else(pc.is_finite(array), array, pa.scalar(None, array.type))
+        is_whole = np.asarray(pc.fill_null(pc.equal(pc.floor(array), array), True)) | (not kind.is_integer)
+        return Converted(pc.if_else(pa.array(is_whole), array, pa.scalar(None, array.type)), is_whole)
+    if is_text and not kind.is_string and kind is not DataType.GEOMETRY:
+        return convert(kind, trimmed(array), spelling)
+    return _right(array)
+
+
+def _right(array: pa.Array) -> Converted:
+    return Converted(array, np.ones(len(array), np.bool_))
+
+
+def _documents(array: pa.Array, *, is_text: bool, is_json: bool) -> Converted:
+    """The values as texts of JSON. Most files have no type for it: a text there that is JSON stays as it is. One that
+    is none becomes a string, unless somebody typed it."""
+    if is_text:
+        return documents(array, is_any=True)
+    if pa.types.is_large_binary(array.type):
+        return _right(array.cast(pa.large_string()))
+    document = _document if is_json or not pa.types.is_large_string(array.type) else _written
+    return _right(pa.array([document(value) for value in array.to_pylist()], pa.large_string()))
+
+
+def _document(value: Any) -> str | None:
+    return None if value is None else msgspec.json.encode(value).decode()
+
+
+def _written(text: str | None) -> str | None:
+    try:
+        msgspec.json.decode(text or "")
+    except (msgspec.DecodeError, RecursionError):
+        return _document(text)
+    return text

@@ -1,0 +1,253 @@
+"""Files of any kind as pieces of columns: texts of people and spreadsheets, whose meaning is still to be found, and
+formats that know their types.
+
+Columns of the latter have few types: truths, numbers, texts, timestamps, lists, sparse vectors (`SPARSE_TYPE`), and
+bytes, which are documents of JSON.
+"""
+
+from __future__ import annotations
+
+import gzip
+import json
+import mmap
+import os
+from collections.abc import Callable, Iterator, Sequence
+from datetime import date, datetime
+from itertools import chain
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.ipc
+
+from elanus.base.runtime.core_reservation import available_cores
+from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
+from elanus.exchange.lancedb_chroma import stored_table
+from elanus.exchange.table_detection import Block, Piece, find_layout, pieces_of
+from elanus.rows.from_arrow import SPARSE_TYPE
+from elanus.rows.from_json import WrittenValueError
+from elanus.rows.json_reader import json_objects_of
+from elanus.rows.parquet import READERS_MAX, parquet_batches
+
+_BATCH_ROWS: Final = 4096
+_HEAD_BYTES: Final = 4096
+_OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
+_SHEETS: Final = (".xlsx", ".xlsm", ".xls", ".ods")
+_PARQUET: Final = (".parquet", ".pq")
+_ARROW: Final = (".arrow", ".feather", ".ipc")
+_OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
+
+
+class Choices(NamedTuple):
+    """What the user says of text files; empty: it is found out."""
+
+    encoding: str = ""
+    separator: str = ""
+
+
+class TableSource(NamedTuple):
+    """One file. `read` starts anew each time; `is_text`: values are as somebody typed them; `notes`: what was left out,
+    complete when all was read; `is_json`: the file has documents beside texts, so that no text is one."""
+
+    path: str
+    is_text: bool
+    has_commas: bool
+    read: Callable[[], Iterator[Piece]]
+    notes: list[str]
+    is_json: bool = False
+
+
+def open_source(path: str, choices: Choices) -> TableSource:
+    """By its name's ending. UnreadableError; OSError."""
+    name = path.lower().removesuffix(".gz")
+    if (batches := stored_table(path)) is not None:
+        return TableSource(path, False, False, lambda: _pieces(batches()), [])
+    if not os.path.isfile(path):
+        raise UnreadableError(f"{path}: there is no such file")
+    if name.endswith(_PARQUET):
+        return TableSource(path, False, False, lambda: _pieces(_parquet(path)), [])
+    if name.endswith(_ARROW):
+        return TableSource(path, False, False, lambda: _pieces(_arrow(path)), [])
+    if name.endswith(_OBJECTS):
+        are_lines = name.endswith((".jsonl", ".ndjson"))
+        return TableSource(
+            path, False, False, lambda: _pieces(_objects(path, are_lines, choices.encoding)), [], is_json=True
+        )
+    if name.endswith(_SHEETS):
+        notes: list[str] = []
+        sheet = _sheet(path, notes)
+        return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
+    dialect = find_dialect(path, choices.encoding, choices.separator)
+    notes = [] if dialect.encoding.startswith("utf-") else [f"read as {dialect.encoding}; else name its --encoding"]
+    return _text_source(path, lambda: blocks_of(path, dialect), notes, has_commas=dialect.separator == ",")
+
+
+def _text_source(
+    path: str, blocks: Callable[[], Iterator[Block]], notes: list[str], *, has_commas: bool
+) -> TableSource:
+    first = next(blocks(), None)
+    layout = find_layout(first) if first else None
+    if layout is None or not layout.names:
+        raise UnreadableError(f"{path}: there is no table in it")
+    notes += layout.notes
+
+    def note(text: str) -> None:
+        if text not in notes:
+            notes.append(text)
+
+    return TableSource(path, True, has_commas, lambda: pieces_of(path, blocks(), layout, note), notes)
+
+
+def _sheet(path: str, notes: list[str]) -> Block:
+    """The first sheet of a workbook that has anything in it, as texts."""
+    try:
+        from python_calamine import CalamineError, CalamineWorkbook
+    except ImportError:
+        raise UnreadableError(f"{path}: spreadsheets need a package: pip install 'elanus[sheets]'") from None
+    try:
+        book = CalamineWorkbook.from_path(path)
+        sheets = {name: book.get_sheet_by_name(name).to_python(skip_empty_area=False) for name in book.sheet_names}
+    except CalamineError as error:
+        raise UnreadableError(f"{path}: {error}") from None
+    filled = {name: rows for name, rows in sheets.items() if any(any(cell != "" for cell in row) for row in rows)}
+    if not filled:
+        raise UnreadableError(f"{path}: there is no table in it")
+    chosen = max(filled, key=lambda name: sum(cell != "" for row in filled[name] for cell in row))
+    if len(filled) > 1:
+        notes.append(f"only the sheet {chosen} is read, not {', '.join(filled.keys() - {chosen})}")
+    rows = [[_cell(value) for value in row] for row in filled[chosen]]
+    return Block(np.arange(1, len(rows) + 1), rows)
+
+
+def _cell(value: Any) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, float) and value.is_integer():
+        return str(int(value))
+    if isinstance(value, datetime) and value.time() == datetime.min.time():
+        return value.date().isoformat()
+    return value.isoformat() if isinstance(value, date) else str(value)
+
+
+# --- files that know their types ------------------------------------------------------------------------------------
+def _pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[Piece]:
+    """Lines are numbers of rows here, from 1 on."""
+    start = 1
+    for batch in batches:
+        columns = {name: plain_column(column) for name, column in zip(batch.schema.names, batch.columns, strict=True)}
+        yield Piece(columns, np.arange(start, start + batch.num_rows))
+        start += batch.num_rows
+
+
+def _parquet(path: str) -> Iterator[pa.RecordBatch]:
+    try:
+        yield from parquet_batches(path, _BATCH_ROWS, min(READERS_MAX, available_cores()))
+    except pa.ArrowInvalid as error:
+        raise UnreadableError(f"{path}: {error}") from None
+
+
+def _arrow(path: str) -> Iterator[pa.RecordBatch]:
+    with pa.memory_map(path) as file:
+        try:
+            reader = pa.ipc.open_file(file)
+            for place in range(reader.num_record_batches):
+                yield reader.get_batch(place)
+        except pa.ArrowInvalid:
+            file.seek(0)
+            try:
+                yield from pa.ipc.open_stream(file)
+            except pa.ArrowInvalid as error:
+                raise UnreadableError(f"{path}: {error}") from None
+
+
+def _objects(path: str, are_lines: bool, encoding: str) -> Iterator[pa.RecordBatch]:
+    data = _contents(path, encoding or find_encoding(path))
+    is_list = bytes(data[:_HEAD_BYTES]).lstrip().startswith(b"[")
+    try:
+        found = json_objects_of(data, are_lines=are_lines and not is_list, decode=_object)
+        first, second = next(found, []), next(found, None)
+        if len(first) == 1 and second is None and not are_lines and not is_list:
+            first = _rows_within(first[0]) or first
+        for rows in chain([first, second or []], found):
+            for start in range(0, len(rows), _BATCH_ROWS):
+                yield _batch(rows[start : start + _BATCH_ROWS])
+    except WrittenValueError as error:
+        raise UnreadableError(f"{path}: {error.message} (the first row is 0)") from None
+
+
+def _contents(path: str, encoding: str) -> memoryview:
+    """The file in UTF-8; mapped where it is that, so that it may be larger than memory."""
+    with open_bytes(path) as file:
+        if encoding == "utf-8" and not isinstance(file, gzip.GzipFile) and os.path.getsize(path):
+            return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+        data = file.read()
+    return memoryview(data if encoding == "utf-8" else data.decode(encoding).encode())
+
+
+def _object(text: memoryview) -> dict[str, Any]:
+    """As Python writes them, too, which knows NaN."""
+    try:
+        return _OBJECT.decode(text)
+    except msgspec.DecodeError:
+        found = json.loads(bytes(text), parse_constant=lambda name: None)
+        if not isinstance(found, dict):
+            raise
+        return found
+
+
+def _rows_within(found: dict[str, Any]) -> list[dict[str, Any]] | None:
+    """The only list of objects in an object that is all of a file."""
+    lists = [value for value in found.values() if isinstance(value, list) and value and isinstance(value[0], dict)]
+    return lists[0] if len(lists) == 1 and all(isinstance(one, dict) for one in lists[0]) else None
+
+
+def _batch(rows: Sequence[dict[str, Any]]) -> pa.RecordBatch:
+    names = dict.fromkeys(name for row in rows for name in row)
+    return pa.RecordBatch.from_arrays([_values([row.get(name) for row in rows]) for name in names], names=list(names))
+
+
+def _values(values: list[Any]) -> pa.Array:
+    """Documents where the values are of several types, or objects."""
+    if not any(isinstance(value, dict) for value in values):
+        try:
+            return pa.array(values)
+        except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError):
+            pass
+    return _encoded(values)
+
+
+def _encoded(values: list[Any]) -> pa.Array:
+    return pa.array([None if value is None else msgspec.json.encode(value) for value in values], pa.large_binary())
+
+
+def plain_column(array: pa.Array) -> pa.Array:
+    """The column in one of the few types."""
+    if pa.types.is_dictionary(array.type):
+        array = array.dictionary_decode()
+    kind = array.type
+    if pa.types.is_struct(kind) and {part.name for part in kind} == {part.name for part in SPARSE_TYPE}:
+        return array
+    if pa.types.is_struct(kind) or pa.types.is_map(kind):
+        return _encoded([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
+    if pa.types.is_decimal(kind):
+        return array.cast(pa.float64())
+    if pa.types.is_date(kind) or pa.types.is_timestamp(kind):
+        times = array.cast(pa.timestamp("us", getattr(kind, "tz", None)), safe=False)
+        return times if times.type.tz else pc.assume_timezone(times, "UTC")
+    if (
+        pa.types.is_string(kind)
+        or pa.types.is_string_view(kind)
+        or pa.types.is_time(kind)
+        or pa.types.is_duration(kind)
+    ):
+        return array.cast(pa.large_string())
+    if pa.types.is_binary(kind):
+        try:
+            return array.cast(pa.large_string())
+        except pa.ArrowInvalid:
+            raise UnreadableError("a column holds bytes that are no text") from None
+    if pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
+        return array.cast(pa.large_list(kind.value_type))
+    return array

@@ -1,0 +1,274 @@
+"""What the columns of a table hold, learned from every row: a type is proposed only if all values have it.
+
+Texts may be meant in several ways (1.234, 01/02/2024). Other values of the same files decide; where none does, the user
+is asked, with the line and the value.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.value_parsing import DateOrder, Spelling, convert
+from elanus.model.types import DataType
+from elanus.rows.schema import INTEGER_RANGES
+
+EXAMPLES: Final = 3
+VECTOR_NUMBERS_MIN: Final = 8
+"""Shorter lists of numbers are arrays, unless they are called vectors."""
+KEY_NAME: Final = re.compile(r"_?(id|key|pk|uuid|guid)|.*(_id|Id|ID|_key| id)", re.ASCII)
+"""What people call a primary key."""
+_DECIMALS: Final = (".", ",")
+_ORDERS: Final = (DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST)
+_ELEMENTS: Final = (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.VARCHAR)
+"""What an array may hold. Lists of anything else, such as objects, are documents."""
+_HOPELESS: Final = 100
+"""Wrong values after which a type is no longer tried where none was right."""
+
+Way = tuple[DataType, Spelling]
+_WAYS: Final[tuple[Way, ...]] = (
+    (DataType.BOOL, Spelling()),
+    *((kind, Spelling(decimal)) for kind in (DataType.INT64, DataType.DOUBLE) for decimal in _DECIMALS),
+    *((DataType.TIMESTAMPTZ, Spelling(dates=order)) for order in _ORDERS),
+    (DataType.FLOAT_VECTOR, Spelling()),
+    (DataType.JSON, Spelling()),
+)
+_RIVALS: Final = tuple(
+    ((kind, one), (kind, other))
+    for kind in (DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ)
+    for (_, one), (_, other) in [[way for way in _WAYS if way[0] is kind]]
+)
+"""Two ways to read the same text."""
+
+
+class ColumnType(NamedTuple):
+    """What a column is. `element`: of arrays. `note`: why it is no number, where it nearly is one."""
+
+    data_type: DataType
+    dimension: int = 0
+    element: DataType = DataType.NONE
+    note: str = ""
+
+
+class Doubt(NamedTuple):
+    """A value that can be meant in two ways."""
+
+    line: int
+    value: str
+
+
+class ColumnSurvey:
+    """One column, over all its pieces."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.examples: list[str] = []
+        self.has_nulls = False
+        self.count = 0
+        self.says_something = False
+        """Whether any text is more than a sign for no value."""
+        self.longest = 0
+        """Bytes of the longest text."""
+        self.text_bytes = self.text_count = 0
+        self.are_whole = True
+        """Whether all floats are whole numbers: programs write keys so, once a column had a gap."""
+        self.types: set[pa.DataType] = set()
+        self.widths: set[int] = set()
+        self.has_strings = False
+        """Whether there are texts that are no documents, whatever they look like."""
+        self.is_beyond = False
+        """Whether there are whole numbers that are no INT64, such as hashes."""
+        self.has_null_elements = False
+        """Whether lists hold nulls."""
+        self.wrong: dict[Way, tuple[int, Doubt | None]] = dict.fromkeys(_WAYS, (0, None))
+        self.doubts: dict[tuple[Way, Way], Doubt] = {}
+        self.kept: list[pa.Array] = []
+
+    # --- seeing -----------------------------------------------------------------------------------------------------
+    def see(self, array: pa.Array, lines: npt.NDArray[np.int64], *, is_text: bool, is_json: bool = False) -> None:
+        """Take note of some rows of a `TableSource`."""
+        present = array.drop_null()
+        self.has_nulls |= len(present) < len(array)
+        self.examples += [_shown(value) for value in present[: EXAMPLES - len(self.examples)].to_pylist()]
+        if pa.types.is_large_string(array.type) and len(present):
+            lengths = pc.binary_length(present)
+            self.longest = max(self.longest, pc.max(lengths).as_py())
+            self.text_bytes += pc.sum(lengths).as_py()
+            self.text_count += pc.sum(pc.greater(lengths, 0)).as_py()
+        if not len(present):
+            return
+        if pa.types.is_large_string(array.type):
+            self.has_strings |= is_json
+            self._try_ways(present, lines[np.asarray(array.is_valid())])
+        if not is_text:
+            self.types.add(array.type)
+            if pa.types.is_large_list(array.type):
+                self.widths |= set(pc.unique(pc.list_value_length(present)).to_pylist())
+                self.has_null_elements |= present.flatten().null_count > 0
+            elif pa.types.is_uint64(array.type):
+                self.is_beyond |= pc.max(present).as_py() > INTEGER_RANGES[DataType.INT64][1]
+            elif pa.types.is_floating(array.type):
+                self.are_whole &= bool(pc.all(pc.equal(pc.floor(present), present)).as_py())
+        self.count += len(present)
+
+    def _try_ways(self, present: pa.Array, lines: npt.NDArray[np.int64]) -> None:
+        results = {}
+        for way, (count, first) in self.wrong.items():
+            if count >= _HOPELESS and count == self.count:
+                self.wrong[way] = (count + len(present), first)
+                continue
+            results[way] = found = convert(way[0], present, way[1])
+            is_wrong = ~found.is_right
+            if way[0] is DataType.BOOL:
+                self.says_something |= bool(is_wrong.any()) or found.values.null_count < len(present)
+            if is_wrong.any():
+                place = int(np.argmax(is_wrong))
+                first = first or Doubt(int(lines[place]), present[place].as_py())
+                self.wrong[way] = (count + int(is_wrong.sum()), first)
+            elif way[0] is DataType.FLOAT_VECTOR:
+                self.widths |= set(pc.unique(pc.list_value_length(found.values.drop_null())).to_pylist())
+            self.has_nulls |= not is_wrong.any() and found.values.null_count > 0
+        for one, other in _RIVALS:
+            if (one, other) not in self.doubts and one in results and other in results:
+                both = pa.array(results[one].is_right & results[other].is_right)
+                differ = pc.and_(both, pc.fill_null(pc.not_equal(results[one].values, results[other].values), False))
+                if pc.any(differ).as_py():
+                    place = pc.index(differ, True).as_py()
+                    self.doubts[one, other] = Doubt(int(lines[place]), present[place].as_py())
+
+    # --- telling ----------------------------------------------------------------------------------------------------
+    def _fits(self, way: Way) -> bool:
+        return self.wrong[way][0] == 0
+
+    def votes(self) -> set[str]:
+        """The spellings by which this column makes sense, where others make less of it."""
+        found: set[str] = set()
+        for one, other in _RIVALS[1:] if self.count else ():  # DOUBLE: whole numbers are floats as well
+            for way, rival in ((one, other), (other, one)):
+                count = self.wrong[way][0]
+                if count < self.wrong[rival][0] and 2 * count <= self.count:
+                    found.add(way[1].dates if way[0] is DataType.TIMESTAMPTZ else way[1].decimal)
+        return found
+
+    def doubt(self, kind: DataType) -> Doubt | None:
+        """A value that is one of this type in two ways, where the whole column is."""
+        for (one, other), doubt in self.doubts.items():
+            if one[0] is kind and self._fits(one) and self._fits(other):
+                return doubt
+        return None
+
+    def found(self, spelling: Spelling) -> ColumnType:
+        """What the column is, texts being meant so."""
+        if self.types:
+            return self._found_typed(spelling)
+        if not self.says_something:
+            return ColumnType(DataType.VARCHAR)
+        for kind in (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ):
+            if self._fits(_way(kind, spelling)):
+                return ColumnType(kind)
+        if self._fits((DataType.FLOAT_VECTOR, Spelling())) and len(self.widths) == 1 and min(self.widths) > 1:
+            return ColumnType(DataType.FLOAT_VECTOR, min(self.widths))
+        if self._fits((DataType.JSON, Spelling())):
+            return ColumnType(DataType.JSON)
+        return ColumnType(DataType.VARCHAR, note=self._near_miss(spelling))
+
+    def _near_miss(self, spelling: Spelling) -> str:
+        for kind, word in ((DataType.DOUBLE, "numbers"), (DataType.TIMESTAMPTZ, "times")):
+            count, first = self.wrong[_way(kind, spelling)]
+            if first is not None and 2 * count <= self.count:
+                return f"{self.name} is text, not {word}: line {first.line} has {first.value[:40]!r}"
+        return ""
+
+    def _found_typed(self, spelling: Spelling) -> ColumnType:
+        kinds = {_kind_of(one) for one in self.types}
+        if kinds == {DataType.INT64, DataType.DOUBLE}:
+            return ColumnType(DataType.DOUBLE)
+        if len(kinds) > 1:
+            return ColumnType(DataType.JSON, note=f"{self.name} has values of several types")
+        (kind,) = kinds
+        if kind is DataType.INT64 and self.is_beyond:
+            return ColumnType(DataType.VARCHAR, note=f"{self.name} is text: it has numbers beyond INT64")
+        if kind is DataType.DOUBLE and self.are_whole and KEY_NAME.fullmatch(self.name):
+            return ColumnType(DataType.INT64)
+        if kind is DataType.VARCHAR and self.says_something:
+            # Such a file has types for numbers, but often none for times.
+            if self._fits(_way(DataType.TIMESTAMPTZ, spelling)):
+                return ColumnType(DataType.TIMESTAMPTZ)
+            if not self.has_strings and self._fits((DataType.JSON, Spelling())):
+                return ColumnType(DataType.JSON)
+            are_numbers = self._fits(_way(DataType.DOUBLE, spelling))
+            return ColumnType(kind, note=f"{self.name} has numbers, but as texts" if are_numbers else "")
+        if kind is not DataType.ARRAY:
+            return ColumnType(kind)
+        elements = {_kind_of(one.value_type) for one in self.types} - {DataType.NONE}
+        if elements == {DataType.INT64, DataType.DOUBLE}:
+            elements = {DataType.DOUBLE}
+        element = elements.pop() if len(elements) == 1 else DataType.JSON
+        is_named = any(word in self.name.lower() for word in ("vec", "emb"))
+        width = min(self.widths) if len(self.widths) == 1 else 0
+        is_vector = is_named or (width >= VECTOR_NUMBERS_MIN and not self.has_null_elements)
+        if element in (DataType.INT64, DataType.DOUBLE) and width > 1 and is_vector:
+            return ColumnType(DataType.FLOAT_VECTOR, width)
+        if element not in _ELEMENTS or max(self.widths, default=0) > 4096:
+            return ColumnType(DataType.JSON)
+        return ColumnType(DataType.ARRAY, element=element)
+
+
+def _way(kind: DataType, spelling: Spelling) -> Way:
+    if kind is DataType.TIMESTAMPTZ:
+        return kind, Spelling(dates=spelling.dates)
+    return kind, Spelling() if kind is DataType.BOOL else Spelling(spelling.decimal)
+
+
+def _kind_of(kind: pa.DataType) -> DataType:
+    """The field for a column of one of the types that `sources` gives."""
+    if pa.types.is_null(kind):
+        return DataType.NONE
+    if pa.types.is_boolean(kind):
+        return DataType.BOOL
+    if pa.types.is_integer(kind):
+        return DataType.INT64
+    if pa.types.is_floating(kind):
+        return DataType.DOUBLE
+    if pa.types.is_timestamp(kind):
+        return DataType.TIMESTAMPTZ
+    if pa.types.is_large_list(kind):
+        return DataType.ARRAY
+    if pa.types.is_struct(kind):
+        return DataType.SPARSE_FLOAT_VECTOR
+    return DataType.VARCHAR if pa.types.is_large_string(kind) or pa.types.is_string(kind) else DataType.JSON
+
+
+def _shown(value: Any) -> str:
+    return value.decode() if isinstance(value, bytes) else str(value)
+
+
+def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, has_commas: bool) -> Spelling:
+    """What the files themselves say, or the user (`asked`). UnreadableError names a value that could mean two things.
+    `has_commas`: values are separated by them, so that a decimal mark is a point."""
+    seen = list(columns)
+    votes = Counter(vote for column in seen for vote in column.votes())
+    chosen: list[str] = []
+    for choices, kind, option in (
+        (_DECIMALS, DataType.DOUBLE, "--decimal"),
+        (_ORDERS, DataType.TIMESTAMPTZ, "--dates"),
+    ):
+        named = [one for one in choices if one in asked]
+        doubts = [(column.name, doubt) for column in seen if (doubt := column.doubt(kind)) is not None]
+        is_clear = named or any(votes[one] for one in choices) or (kind is DataType.DOUBLE and has_commas)
+        if doubts and not is_clear:
+            name, doubt = doubts[0]
+            raise UnreadableError(
+                f"line {doubt.line}, column {name}: {doubt.value!r} can be read in two ways, and nothing else decides. "
+                f"Say {option} {choices[0]} or {option} {choices[1]}"
+            )
+        chosen.append(named[0] if named else max(choices, key=lambda one: votes[one]))
+    return Spelling(chosen[0], DateOrder(chosen[1]))

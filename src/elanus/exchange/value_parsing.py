@@ -1,0 +1,220 @@
+"""Values as people type them and spreadsheets save them, whole columns of texts at a time: numbers, truths, times and
+vectors. What a text cannot mean is marked, never bent to fit."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.expr.operators.time_zones import clock
+from elanus.model.columns import Mask
+from elanus.model.types import DataType
+
+
+class DateOrder(StrEnum):
+    """How dates are written that don't begin with the year."""
+
+    DAY_FIRST = "day-first"
+    MONTH_FIRST = "month-first"
+
+
+class Spelling(NamedTuple):
+    """How the texts of a file are meant."""
+
+    decimal: str = "."
+    dates: DateOrder = DateOrder.DAY_FIRST
+
+
+class Converted(NamedTuple):
+    """A column of another type, and which of its rows are what they should be; empty ones are."""
+
+    values: pa.Array
+    is_right: Mask
+
+
+ABSENT: Final = ("", "na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", "?", "\\n", "<na>", "nat")
+"""What stands for no value, in lower case, where no text is expected."""
+MASKED_FORMULA: Final = r"^'([=+\-@\t\r])"
+"""How a text that begins like a formula stands in a file for spreadsheets."""
+_TRUTHS: Final = {"true": True, "yes": True, "false": False, "no": False}
+_BLANKS: Final = " \t\r\n\v\f\0\u00a0\ufeff\u200b"
+_GROUPED: Final = (
+    r"^-?(?:(?:0|[1-9]\d*|[1-9]\d{{0,2}}(?:[{groups}' ]\d{{3}})+)(?:{point}\d*)?|{point}\d+)(?:[eE][+-]?\d+)?$"
+)
+_WHOLE: Final = r"^-?(?:0|[1-9]\d{0,18})$"
+_EXACT_MAX: Final = 1 << 53
+"""Up to which each whole number is a float, too."""
+_LARGEST: Final = str((1 << 63) - 1)
+_MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_TIME: Final = (
+    r"(?:[T ,]+(?P<hour>\d{1,2}):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,9}))?)?"
+    r" ?(?P<half>[AaPp][Mm])?)? ?(?P<offset>Z|UTC|GMT|(?P<sign>[+-])(?P<offset_hour>\d\d):?(?P<offset_minute>\d\d)?)?$"
+)
+_NAMED: Final = r"(?P<month>m\d\d)"
+_CLEAR_DATES: Final = (
+    r"^(?P<year>\d{4})[-/.](?P<month>\d{1,2})[-/.](?P<day>\d{1,2})" + _TIME,
+    r"^(?P<day>\d{1,2})\. ?(?P<month>\d{1,2})\. ?(?P<year>\d{4})" + _TIME,
+    r"^(?P<day>\d{1,2})[-/. ] ?" + _NAMED + r"[-/, ] ?(?P<year>\d{4})" + _TIME,
+    "^" + _NAMED + r"[-/ ](?P<day>\d{1,2})[-/, ] ?(?P<year>\d{4})" + _TIME,
+)
+"""Dates that can be read in one way only: nobody puts dots after a month that comes first."""
+_DATES: Final = {
+    DateOrder.DAY_FIRST: r"^(?P<day>\d{1,2})[-/](?P<month>\d{1,2})[-/](?P<year>\d{4})" + _TIME,
+    DateOrder.MONTH_FIRST: r"^(?P<month>\d{1,2})[-/](?P<day>\d{1,2})[-/](?P<year>\d{4})" + _TIME,
+}
+_FLOAT: Final = r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
+_VECTOR: Final = rf"^\[\s*{_FLOAT}(?:(?:\s*,\s*|\s+){_FLOAT})*\s*\]$"
+_ANY: Final = msgspec.json.Decoder()
+
+
+def trimmed(texts: pa.Array) -> pa.Array:
+    """Without the blanks around each text; null where nothing is left."""
+    texts = pc.utf8_trim(texts, characters=_BLANKS)
+    return pc.if_else(pc.equal(texts, ""), pa.scalar(None, texts.type), texts)
+
+
+def convert(kind: DataType, texts: pa.Array, spelling: Spelling) -> Converted:
+    """Trimmed texts as values of a field's type. Types that are not named here stay texts, which `write` can read."""
+    if kind.is_string or kind is DataType.GEOMETRY:
+        unmasked = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1")
+        return Converted(unmasked, np.ones(len(texts), np.bool_))
+    if kind in (DataType.JSON, DataType.ARRAY, DataType.SPARSE_FLOAT_VECTOR):
+        return documents(texts)
+    texts = _plain(texts)
+    if kind is DataType.BOOL:
+        return _truths(texts)
+    if kind.is_integer:
+        return _integers(texts, spelling.decimal)
+    if kind.is_floating:
+        return numbers(texts, spelling.decimal)
+    if kind is DataType.TIMESTAMPTZ:
+        return times(texts, spelling.dates)
+    return vectors(texts)
+
+
+def _present(texts: pa.Array) -> pa.Array:
+    """Null for what stands for no value."""
+    is_absent = pc.is_in(pc.utf8_lower(texts), value_set=pa.array(ABSENT, texts.type))
+    return pc.if_else(is_absent, pa.scalar(None, texts.type), texts)
+
+
+def _plain(texts: pa.Array) -> pa.Array:
+    """One spelling for all digits, blanks and signs; null for what stands for no value."""
+    if not pc.all(pc.string_is_ascii(texts), min_count=0).as_py():
+        texts = pc.replace_substring(pc.utf8_normalize(texts, form="NFKC"), "\u2212", "-")
+    return _present(texts)
+
+
+def _matches(texts: pa.Array, pattern: str) -> Mask:
+    """Which texts have this form; null has any."""
+    return np.asarray(pc.fill_null(pc.match_substring_regex(texts, pattern), True))
+
+
+def _only(texts: pa.Array, is_right: Mask) -> pa.Array:
+    return texts if is_right.all() else pc.if_else(pa.array(is_right), texts, pa.scalar(None, texts.type))
+
+
+def _truths(texts: pa.Array) -> Converted:
+    places = pc.index_in(pc.utf8_lower(texts), value_set=pa.array(list(_TRUTHS), texts.type))
+    values = pa.array(list(_TRUTHS.values())).take(places)
+    return Converted(values, np.asarray(pc.or_(pc.is_null(texts), pc.is_valid(places))))
+
+
+def numbers(texts: pa.Array, decimal: str) -> Converted:
+    """float64, out of numbers with this decimal mark; thousands may be apart. What has leading zeros is a code."""
+    point, groups = (r"\.", ",") if decimal == "." else (",", r"\.")
+    is_right = _matches(texts, _GROUPED.format(point=point, groups=groups))
+    digits = pc.replace_substring_regex(_only(texts, is_right), f"[{groups}' ]", "")
+    values = pc.cast(digits if decimal == "." else pc.replace_substring(digits, ",", "."), pa.float64())
+    is_finite = np.asarray(pc.fill_null(pc.is_finite(values), True))
+    return Converted(values, is_right & is_finite)
+
+
+def _integers(texts: pa.Array, decimal: str) -> Converted:
+    """int64. Digits alone are taken exactly; 12.0 and 1,234 are whole numbers, too."""
+    is_plain = _matches(texts, _WHOLE)
+    if len(_LARGEST) <= (pc.max(pc.utf8_length(texts)).as_py() or 0):
+        digits = pc.utf8_ltrim(texts, characters="-")
+        is_larger = pc.and_(pc.equal(pc.utf8_length(digits), len(_LARGEST)), pc.greater(digits, _LARGEST))
+        is_plain &= ~np.asarray(pc.fill_null(is_larger, False))
+    exact = pc.cast(_only(texts, is_plain), pa.int64())
+    if is_plain.all():
+        return Converted(exact, is_plain)
+    values, is_right = numbers(_only(texts, ~is_plain), decimal)
+    floats = np.asarray(pc.fill_null(values, 0))
+    is_right &= (np.floor(floats) == floats) & (np.abs(floats) <= _EXACT_MAX)
+    others = pa.array(np.where(is_right, floats, 0).astype(np.int64), mask=np.asarray(values.is_null()) | ~is_right)
+    return Converted(pc.coalesce(exact, others), is_right)
+
+
+def times(texts: pa.Array, order: DateOrder) -> Converted:
+    """Timestamps in UTC, out of ISO times and dates in this order. Those without an offset are taken as UTC."""
+    if pc.any(pc.match_substring_regex(texts, "[A-Za-z]{3}"), min_count=0).as_py():
+        for number, month in enumerate(_MONTHS, 1):
+            texts = pc.replace_substring_regex(texts, rf"(?i)\b{month}[a-z]*\.?", f"m{number:02}")
+    values = np.zeros(len(texts), np.int64)
+    is_right = np.asarray(texts.is_null())
+    is_absent = is_right.copy()
+    for pattern in (*_CLEAR_DATES, _DATES[order]):
+        if is_right.all():
+            break
+        match = pc.extract_regex(texts, pattern=pattern)
+        if match.null_count == len(match):
+            continue
+        found, exists = _moments(match)
+        values, is_right = np.where(exists, found, values), is_right | exists
+    return Converted(pa.array(values, pa.timestamp("us", "UTC"), mask=is_absent | ~is_right), is_right)
+
+
+def _moments(match: pa.Array) -> tuple[npt.NDArray[np.int64], Mask]:
+    """Microseconds since the epoch, and which rows have such a time."""
+    parts = dict(zip((field.name for field in match.type), match.flatten(), strict=True))
+    whole = {name: _part(parts[name]) for name in parts if name not in ("offset", "sign", "half", "fraction")}
+    half = pc.utf8_lower(pc.fill_null(parts["half"], ""))
+    is_pm, is_am = np.asarray(pc.equal(half, "pm")), np.asarray(pc.equal(half, "am"))
+    hour = whole["hour"]
+    is_possible = ~(is_pm | is_am) | ((hour >= 1) & (hour <= 12))
+    whole["hour"] = np.where(is_pm | is_am, hour % 12 + 12 * is_pm, hour)
+    seconds, exists = clock(whole)
+    fraction = _part(pc.utf8_slice_codeunits(pc.utf8_rpad(pc.fill_null(parts["fraction"], ""), 6, "0"), 0, 6))
+    sign = np.where(np.asarray(pc.equal(pc.fill_null(parts["sign"], ""), "-")), -1, 1)
+    offset = sign * (whole["offset_hour"] * 3600 + whole["offset_minute"] * 60)
+    return (seconds - offset) * 1_000_000 + fraction, np.asarray(match.is_valid()) & exists & is_possible
+
+
+def _part(texts: pa.Array) -> npt.NDArray[np.int64]:
+    digits = pc.utf8_ltrim(pc.fill_null(texts, ""), characters="m")
+    return np.asarray(pc.cast(pc.if_else(pc.equal(digits, ""), pa.scalar("0", digits.type), digits), pa.int64()))
+
+
+def vectors(texts: pa.Array) -> Converted:
+    """Lists of numbers: `[0.1, 0.2]`, and `[0.1 2.]`, as NumPy prints them."""
+    is_right = _matches(texts, _VECTOR)
+    inner = pc.utf8_trim(_only(texts, is_right), characters="[] \n")
+    parts = pc.split_pattern(pc.replace_substring_regex(inner, r"\s*,\s*|\s+", ","), ",")
+    floats = pc.cast(parts.flatten(), pa.float32())
+    lengths = np.asarray(pc.fill_null(pc.list_value_length(parts), 0), np.int64)
+    offsets = pa.array(np.concatenate(([0], np.cumsum(lengths))))
+    nulls = parts.is_null() if parts.null_count else None
+    return Converted(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_right)
+
+
+def documents(texts: pa.Array, *, is_any: bool = False) -> Converted:
+    """Objects and lists of JSON, as their texts; with `is_any` its other values, too."""
+    texts = _present(texts)
+    if is_any:
+        texts, is_right = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1"), np.ones(len(texts), np.bool_)
+    else:
+        is_right = _matches(texts, r"^[\[{]")
+    for place in np.flatnonzero(is_right & np.asarray(texts.is_valid())).tolist():
+        try:
+            _ANY.decode(texts[place].as_py())
+        except (msgspec.DecodeError, RecursionError):
+            is_right[place] = False
+    return Converted(_only(texts, is_right), is_right)

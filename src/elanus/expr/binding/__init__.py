@@ -1,0 +1,1 @@
+"""Binds a parsed filter to a schema and checks its types."""

@@ -1,0 +1,358 @@
+"""From a parse tree and a schema to a bound tree: names become fields, constant expressions are computed, templates
+filled in, types checked.
+
+Error messages are Milvus's to the letter, misspellings included, where clients compare them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import tzinfo
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from elanus.expr.binding import type_rules
+from elanus.expr.binding.bound_tree import (
+    Always,
+    Compare,
+    Exists,
+    InSet,
+    IsNull,
+    Not,
+    Operand,
+    OperandKind,
+    Tree,
+    conjunction,
+    disjunction,
+    negate,
+)
+from elanus.expr.binding.constant_folding import COMPARISONS, is_number, wrap
+from elanus.expr.binding.functions import call
+from elanus.expr.binding.operands import (
+    Constant,
+    IntervalTerm,
+    Names,
+    Predicate,
+    Term,
+    TimeTerm,
+    label,
+    template_object,
+    template_value,
+)
+from elanus.expr.errors import FilterError
+from elanus.expr.operators.sets import NumberSet, StringSet
+from elanus.expr.operators.timestamps import iso_microseconds, parse_interval
+from elanus.expr.parsing import parse_tree
+from elanus.model.columns import NUMPY_DTYPES
+from elanus.model.index import CastPath
+from elanus.model.schema import CollectionSchema
+from elanus.model.types import DataType
+
+DEPTH_MAX: Final = 180
+
+_SHIFTS: Final = ("<<", ">>")
+_BLANKS: Final = re.compile(r"""("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|\s+""")
+
+
+class Context(NamedTuple):
+    """What a filter's names and literals mean. `zone`: the time zone of ISO times that name none. `casts`: JSON paths
+    at which strings such as "12" are compared as numbers."""
+
+    schema: CollectionSchema
+    templates: Mapping[str, object]
+    zone: tzinfo
+    casts: tuple[CastPath, ...] = ()
+
+
+def bind(node: parse_tree.Node, text: str, context: Context) -> Term:
+    """The bound term of a whole filter. Raises FilterError with the bare reason."""
+    return _Binder(text, context).term(node)
+
+
+class _Binder:
+    __slots__ = ("_depth", "_struct", "_templates", "_text", "_zone", "names")
+
+    def __init__(self, text: str, context: Context) -> None:
+        self._text = text
+        self.names = Names(context.schema, context.casts)
+        self._templates = context.templates
+        self._zone = context.zone
+        self._depth = 0
+        self._struct = ""
+
+    def term(self, node: parse_tree.Node) -> Term:
+        """The bound term of one node."""
+        self._depth += 1
+        if self._depth > DEPTH_MAX:
+            raise FilterError(f"expression nests deeper than {DEPTH_MAX} levels")
+        result = self._term(node)
+        self._depth -= 1
+        return result
+
+    def packed(self, node: parse_tree.Node) -> bytes | None:
+        """The bytes of a template; None for any other node."""
+        value = template_object(node.name, self._templates) if isinstance(node, parse_tree.Template) else None
+        return value if isinstance(value, bytes) else None
+
+    def _term(self, node: parse_tree.Node) -> Term:
+        match node:
+            case parse_tree.Literal():
+                return Constant(node.value, is_bare_bool=isinstance(node.value, bool))
+            case parse_tree.ListLiteral():
+                return Constant(node.values.tolist() if isinstance(node.values, np.ndarray) else node.values)
+            case parse_tree.ListNode():
+                return Constant([self._list_item(item) for item in node.items])
+            case parse_tree.Template():
+                return Constant(template_value(node.name, self._templates), is_template=True)
+            case parse_tree.TimeLiteral():
+                return TimeTerm(iso_microseconds(node.text, self._zone))
+            case parse_tree.IntervalLiteral():
+                return IntervalTerm(parse_interval(node.text))
+            case parse_tree.Name():
+                return self._name(node)
+            case parse_tree.Unary():
+                return self._unary(node)
+            case parse_tree.Logical():
+                return self._logical(node)
+            case parse_tree.Chain():
+                return self._chain(node)
+            case parse_tree.Binary():
+                return self._binary(node)
+            case parse_tree.Between():
+                return self._between(node)
+            case parse_tree.Membership():
+                return self._membership(node)
+            case parse_tree.LikeNode():
+                return self._like(node)
+            case parse_tree.ExistsNode():
+                return self._exists(node)
+            case parse_tree.NullTest():
+                return self._null_test(node)
+            case parse_tree.RegexNode():
+                return self._regex(node)
+            case parse_tree.Part():
+                return self._part(node)
+            case parse_tree.StructPart():
+                self._refuse_names(node)
+                return self.names.struct_part(node, self._text)
+            case parse_tree.Call():
+                return call(self, node)
+        raise FilterError(f"invalid expression: {self.source(node)}")
+
+    def source(self, node: parse_tree.Node) -> str:
+        """The node's text as ANTLR gives it back: without blanks, except in strings."""
+        return _BLANKS.sub(r"\1", self._text[node.start : node.end])
+
+    def _list_item(self, node: parse_tree.Node) -> object:
+        if isinstance(node, parse_tree.Template):
+            raise FilterError("expression elements can only be scalars")
+        term = self.term(node)
+        if not isinstance(term, Constant):
+            raise FilterError(f"array element type must be generic value, but got: {self.source(node)}")
+        return term.value
+
+    def _unary(self, node: parse_tree.Unary) -> Term:
+        term = self.term(node.operand)
+        if node.operator == "not":
+            return self._not(term)
+        if node.operator == "~":
+            raise FilterError(f"BNOT is not supported: {self.source(node)}")
+        if not isinstance(term, Constant) or term.is_template or not is_number(term.value):
+            raise FilterError(f"unary operator {node.operator} can only be applied on numbers: {self.source(node)}")
+        if node.operator == "+":
+            return term
+        value = -term.value
+        return Constant(wrap(value) if isinstance(value, int) else value)
+
+    def _not(self, term: Term) -> Term:
+        if isinstance(term, Constant) and isinstance(term.value, bool):
+            return Constant(not term.value)
+        if isinstance(term, Constant):
+            raise FilterError("not can only apply on boolean")
+        if not isinstance(term, Predicate):
+            raise FilterError("not op can only be applied on boolean expression")
+        if term.sample is not None or term.tree is None:
+            raise FilterError("random sample expression cannot be used in unary expression")
+        if term.elements is not None:
+            raise FilterError("element filter expression cannot be used in unary expression")
+        return Predicate(negate(term.tree))
+
+    def _logical(self, node: parse_tree.Logical) -> Term:
+        terms = [self.term(term) for term in node.terms]
+        if all(isinstance(term, Constant) and isinstance(term.value, bool) for term in terms):
+            values = [term.value for term in terms if isinstance(term, Constant)]
+            return Constant(all(values) if node.operator == "and" else any(values))
+        parts = [self._operand_of_logic(term, node.operator) for term in terms]
+        for part in parts[:-1] if node.operator == "and" else parts:
+            _refuse_limiters(part, node.operator)
+        trees = [part.tree for part in parts if part.tree is not None]
+        if node.operator == "and":
+            return Predicate(conjunction(trees), parts[-1].sample, parts[-1].elements)
+        return Predicate(disjunction(_merge_equalities(trees)))
+
+    def _chain(self, node: parse_tree.Chain) -> Term:
+        operand = self._name(node.target)
+        if _is_mergeable(operand) and type_rules.all_fit(node.values, operand.value_type):
+            return Predicate(type_rules.membership(operand, node.values))
+        terms = [type_rules.compare(operand, "==", Constant(value), "") for value in node.values]
+        return Predicate(disjunction([term.tree for term in terms if isinstance(term, Predicate) and term.tree]))
+
+    def _operand_of_logic(self, term: Term, operator: str) -> Predicate:
+        match term:
+            case Predicate():
+                return term
+            case Constant(bool() as value, _, False):
+                return Predicate(Always(value))
+        raise FilterError(f"'{operator}' can only be used between boolean expressions")
+
+    def _binary(self, node: parse_tree.Binary) -> Term:
+        if node.operator in _SHIFTS:
+            raise FilterError(f"shift is not supported: {self.source(node)}")
+        left, right = self.term(node.left), self.term(node.right)
+        # Messages show the text of constants only.
+        shown = self.source(node) if isinstance(left, Constant) or node.operator not in COMPARISONS else ""
+        if node.operator in COMPARISONS:
+            return type_rules.compare(left, node.operator, right, shown)
+        return type_rules.arithmetic(left, node.operator, right, shown)
+
+    def _between(self, node: parse_tree.Between) -> Term:
+        operand = self._part(node.target) if isinstance(node.target, parse_tree.Part) else self._name(node.target)
+        lower, upper = self.term(node.lower), self.term(node.upper)
+        return type_rules.between(operand, lower, upper, node.lower_inclusive, node.upper_inclusive)
+
+    def _membership(self, node: parse_tree.Membership) -> Term:
+        target = self.term(node.target)
+        if isinstance(target, Constant):
+            raise FilterError(f"'term' can only be used on non-const expression, but got: {self.source(node.target)}")
+        if not isinstance(target, Operand):
+            raise FilterError(f"'term' can only be used on single field, but got: {self.source(node.target)}")
+        if isinstance(node.values, parse_tree.ListLiteral):
+            tree = type_rules.membership(target, node.values.values)
+            return Predicate(negate(tree) if node.negated else tree)
+        values = self.term(node.values)
+        if isinstance(node.values, parse_tree.Template) and isinstance(values, Constant):
+            if not isinstance(values.value, list):
+                raise FilterError(f"the value of term expression template variable {{{node.values.name}}} is not array")
+        elif not isinstance(values, Constant):
+            shown = self.source(node.values)
+            shown = f"({shown})" if self._text[: node.values.start].rstrip().endswith("(") else shown
+            raise FilterError(f"value '{shown}' in list cannot be a non-const expression")
+        elif not isinstance(values.value, list):
+            raise FilterError(f"the right-hand side of 'in' must be a list, but got: {self.source(node.values)}")
+        tree = type_rules.membership(target, values.value)
+        return Predicate(negate(tree) if node.negated else tree)
+
+    def _like(self, node: parse_tree.LikeNode) -> Term:
+        target, pattern = self.term(node.target), self.term(node.pattern)
+        if not isinstance(pattern, Constant) or not isinstance(pattern.value, str):
+            source = self.source(node.pattern)
+            raise FilterError(f"like pattern should be a string literal or template variable, got: {source}")
+        return Predicate(type_rules.like(target, pattern.value))
+
+    def _regex(self, node: parse_tree.RegexNode) -> Term:
+        target, pattern = self.term(node.target), self.term(node.pattern)
+        if not isinstance(pattern, Constant) or not isinstance(pattern.value, str):
+            source = self.source(node.pattern)
+            raise FilterError(f"regex pattern should be a string literal or template variable, got: {source}")
+        tree = type_rules.regex(target, pattern.value)
+        return Predicate(negate(tree) if node.negated else tree)
+
+    def worded(self, node: parse_tree.Node) -> Term:
+        """The bound term of a node whose words are asked for: the only question to a TEXT field."""
+        if not isinstance(node, parse_tree.Name):
+            return self.term(node)
+        self._refuse_names(node)
+        return self.names.resolve(node, self._text)
+
+    def _name(self, node: parse_tree.Name) -> Operand:
+        self._refuse_names(node)
+        operand = self.names.resolve(node, self._text)
+        if operand.data_type is DataType.TEXT:
+            raise FilterError(f"filter on text field ({node.name}) is not supported yet")
+        return operand
+
+    def _part(self, node: parse_tree.Part) -> Operand:
+        if not self._struct:
+            raise FilterError(f"$[{node.name}] syntax can only be used inside ElementFilter or MATCH_*")
+        return self.names.element(self._struct, node.name)
+
+    def _refuse_names(self, node: parse_tree.Node) -> None:
+        if self._struct:
+            raise FilterError(f"only $[...] of struct {self._struct} can be used here, got: {self.source(node)}")
+
+    def _exists(self, node: parse_tree.ExistsNode) -> Term:
+        operand = self.term(node.target)
+        if not isinstance(operand, Operand) or operand.kind is not OperandKind.JSON:
+            raise FilterError(f"exists operations are only supportted on json field, got:{label(operand)}")
+        return Predicate(Exists(operand))
+
+    def _nullable(self, node: parse_tree.Name | parse_tree.Part | parse_tree.StructPart) -> Operand:
+        """What may be null. An array of structs is where its parts are."""
+        if isinstance(node, parse_tree.Name) and not node.path and not self._struct and self.names.is_struct(node.name):
+            return self.names.counted(node.name)[0]
+        operand = self.term(node)
+        assert isinstance(operand, Operand)
+        if operand.data_type.is_vector:
+            raise FilterError("IsNull/IsNotNull operations are not supported on vector fields")
+        field = self.names.field(operand.name)
+        if operand.kind is OperandKind.ELEMENT and (field is None or not field.element_nullable):
+            source = self.source(node)
+            raise FilterError(f"IsNull/IsNotNull operations are not supported on array element access, got: {source}")
+        return operand
+
+    def _null_test(self, node: parse_tree.NullTest) -> Term:
+        operand = self._nullable(node.target)
+        if operand.path:
+            present = Exists(operand)
+            return Predicate(present if node.negated else Not(present))
+        absent = IsNull(operand)
+        return Predicate(Not(absent) if node.negated else absent)
+
+    @contextmanager
+    def elements_of(self, struct: str) -> Iterator[None]:
+        """Within it, `$[part]` means a part of that struct array's elements, and fields cannot be named."""
+        if self._struct:
+            raise FilterError("nested ElementFilter is not supported, and so are MATCH_* in one another")
+        self._struct = struct
+        yield
+        self._struct = ""
+
+
+def _refuse_limiters(part: Predicate, operator: str) -> None:
+    """`random_sample` and `element_filter` are applied to the rows that the rest of the filter leaves, so they can only
+    be the last part of an `and`."""
+    for is_there, name in ((part.sample is not None, "random sample"), (part.elements is not None, "element filter")):
+        if is_there and operator == "or":
+            raise FilterError(f"{name} expression cannot be used in logical and expression")
+        if is_there:
+            raise FilterError(f"{name} expression can only be the last expression in the logical and expression")
+
+
+def _merge_equalities(trees: list[Tree]) -> list[Tree]:
+    """`f == 1 or f == 2 or …` as one set per field. Comparisons of JSON paths and array elements stay as they are: they
+    follow other rules than sets do."""
+    groups: dict[Operand, list[Compare]] = {}
+    for tree in trees:
+        if isinstance(tree, Compare) and tree.operator == "==" and _is_mergeable(tree.operand):
+            groups.setdefault(tree.operand, []).append(tree)
+    merged = {operand: group for operand, group in groups.items() if len(group) > 1}
+    if not merged:
+        return trees
+    gone = {id(tree) for group in merged.values() for tree in group}
+    rest = [tree for tree in trees if id(tree) not in gone]
+    return rest + [_equalities(operand, [tree.value for tree in group]) for operand, group in merged.items()]
+
+
+def _is_mergeable(operand: Operand) -> bool:
+    kind = operand.data_type
+    return operand.kind is OperandKind.FIELD and (kind.is_number or kind is DataType.VARCHAR)
+
+
+def _equalities(operand: Operand, values: list[Any]) -> Tree:
+    kind = operand.data_type
+    if kind.is_string:
+        return InSet(operand, StringSet.of(str(value) for value in values))
+    return InSet(operand, NumberSet.of(values, NUMPY_DTYPES[kind] if kind.is_floating else "<i8"))

@@ -1,0 +1,1 @@
+"""Evaluates a bound filter over columns and scalar indexes."""

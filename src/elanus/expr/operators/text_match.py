@@ -1,0 +1,53 @@
+"""Filters by words: `text_match` and `phrase_match` over columns whose texts are analysed once and kept."""
+
+from __future__ import annotations
+
+from typing import Final, Protocol, runtime_checkable
+
+import numpy as np
+
+from elanus.expr.binding.bound_tree import MatchText
+from elanus.expr.column_source import Scope, ShredCache, ShredSource
+from elanus.model.columns import Column, Mask
+from elanus.text.matching import passing as test_texts
+from elanus.text.positions import Occurrences
+from elanus.text.token_cache import KeptTexts
+
+FEW_SHARE: Final = 64
+"""Of at most one row in so many the texts are analysed by themselves."""
+
+
+@runtime_checkable
+class GrowingSource(Protocol):
+    """The rows from `first_row` on of columns that only grow."""
+
+    @property
+    def first_row(self) -> int:
+        """Where it begins."""
+        ...
+
+    @property
+    def texts(self) -> ShredCache:
+        """What is kept of the columns' texts."""
+        ...
+
+    def whole_column(self, field_id: int) -> Column:
+        """All rows of a field, those before `first_row` too."""
+        ...
+
+
+def passing(leaf: MatchText, scope: Scope) -> Mask:
+    """The rows of the scope whose text passes; meaningful where the field is not NULL."""
+    source, rows, field_id = scope.source, scope.rows, leaf.operand.field_id
+    is_few = rows is not None and len(rows) * FEW_SHARE <= source.row_count
+    if not is_few and isinstance(source, GrowingSource):
+        column, first, cache = source.whole_column(field_id), source.first_row, source.texts
+    elif not is_few and isinstance(source, ShredSource):
+        column, first, cache = source.column(field_id), 0, source.shreds
+    else:
+        return test_texts(leaf.test, Occurrences.of(leaf.analyzer.tokens(scope.column(field_id).values)))
+    key = ("texts", field_id, leaf.analyzer.version)
+    kept = cache.get(key, KeptTexts) or KeptTexts()
+    found = kept.passing(leaf.test, column, leaf.analyzer, first)
+    cache.put(key, kept)
+    return found if rows is None else np.asarray(found[rows])

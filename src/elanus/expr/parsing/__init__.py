@@ -1,0 +1,1 @@
+"""Parses filter text into a syntax tree."""

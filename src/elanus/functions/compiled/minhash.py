@@ -1,0 +1,53 @@
+"""The numbers of MinHash signatures: of each text the smallest that its shingles become under one permutation after the
+other."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from elanus.base.array_types import Ints64, Uints32, Uints64
+from elanus.base.jit import kernel
+
+PRIME: Final = np.uint64((1 << 61) - 1)
+_PRIME_BITS: Final = np.uint64(61)
+_LOW: Final = np.uint64(0xFFFFFFFF)
+
+
+class Permutations(NamedTuple):
+    """The i-th makes of a hash h the low 32 bits of factors[i] * h + addends[i], which wraps at 64 bits and is then
+    folded once by 2^61 - 1."""
+
+    factors: Uints64
+    addends: Uints64
+
+
+def smallest_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
+    """The twin: permutation by permutation."""
+    found = np.full((len(offsets) - 1, len(permutations.factors)), _LOW, np.uint32)
+    filled = np.flatnonzero(np.diff(offsets))
+    if len(filled):
+        for place, (factor, addend) in enumerate(zip(*permutations, strict=True)):
+            mixed = hashes * factor + addend
+            mixed = (mixed & PRIME) + (mixed >> _PRIME_BITS)
+            mixed[mixed >= PRIME] -= PRIME
+            found[filled, place] = np.minimum.reduceat(mixed & _LOW, offsets[filled])
+    return found
+
+
+@kernel(smallest_numpy)
+def smallest(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
+    """Those of text i are of its hashes[offsets[i]:offsets[i + 1]]; all bits are set where it has none."""
+    found = np.empty((len(offsets) - 1, len(permutations.factors)), np.uint32)
+    for text in range(len(offsets) - 1):
+        for place in range(len(permutations.factors)):
+            factor, addend, least = permutations.factors[place], permutations.addends[place], _LOW
+            for at in range(offsets[text], offsets[text + 1]):
+                mixed = hashes[at] * factor + addend
+                mixed = (mixed & PRIME) + (mixed >> _PRIME_BITS)
+                if mixed >= PRIME:
+                    mixed -= PRIME
+                least = min(least, mixed & _LOW)
+            found[text, place] = least
+    return found

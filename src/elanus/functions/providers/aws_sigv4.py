@@ -1,0 +1,41 @@
+"""Signatures of AWS requests, version 4: a chain of HMACs over the request shows that its sender has the secret key."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from urllib.parse import quote, urlsplit
+
+from elanus.base.runtime.interfaces import Clock
+from elanus.functions.providers.http import Sign
+
+_ALGORITHM = "AWS4-HMAC-SHA256"
+
+
+def aws_signer(clock: Clock, key_id: str, secret: str, region: str, service: str) -> Sign:
+    """The headers that sign a POST of JSON to an address without a query."""
+
+    def sign(url: str, body: bytes) -> Mapping[str, str]:
+        moment = datetime.fromtimestamp(clock.now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
+        parts = urlsplit(url)
+        headers = {"content-type": "application/json", "host": parts.netloc, "x-amz-date": moment}
+        signed = ";".join(headers)
+        # The path is escaped once more than it is sent.
+        lines = ["POST", quote(parts.path), "", *(f"{name}:{value}" for name, value in headers.items()), "", signed]
+        request = "\n".join([*lines, hashlib.sha256(body).hexdigest()])
+        scope = f"{moment[:8]}/{region}/{service}/aws4_request"
+        text = "\n".join([_ALGORITHM, moment, scope, hashlib.sha256(request.encode()).hexdigest()])
+        key = f"AWS4{secret}".encode()
+        for part in scope.split("/"):
+            key = _hashed(key, part)
+        signature = _hashed(key, text).hex()
+        identity = f"Credential={key_id}/{scope}, SignedHeaders={signed}, Signature={signature}"
+        return {"X-Amz-Date": moment, "Authorization": f"{_ALGORITHM} {identity}"}
+
+    return sign
+
+
+def _hashed(key: bytes, text: str) -> bytes:
+    return hmac.new(key, text.encode(), hashlib.sha256).digest()

@@ -1,0 +1,149 @@
+"""How each provider is asked how well texts answer a query, and where its answer has the scores."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from elanus.base.parse_int import whole_number
+from elanus.functions.providers.embedding import huggingface_endpoint, tei_truncation
+from elanus.functions.providers.endpoint import Endpoint, Wanted, without_empty
+from elanus.model.errors import RequestError
+
+Judged: TypeAlias = list[tuple[int, float]]
+"""Numbers of texts in a call, and the score of each."""
+
+
+@dataclass(frozen=True, slots=True)
+class RankingForm:
+    """`body`: of a query and some texts. `scores`: of an answer."""
+
+    endpoint: Endpoint
+    body: Callable[[str, Sequence[str]], object]
+    scores: Callable[[bytes], Judged]
+
+
+class _Item(msgspec.Struct):
+    index: int
+    relevance_score: float
+
+
+class _Results(msgspec.Struct):
+    results: list[_Item]
+
+
+class _Data(msgspec.Struct):
+    data: list[_Item]
+
+
+class _Output(msgspec.Struct):
+    output: _Results
+
+
+class _TeiItem(msgspec.Struct):
+    index: int
+    score: float
+
+
+def _result_scores(answer: bytes) -> Judged:
+    return _judged(msgspec.json.decode(answer, type=_Results).results)
+
+
+def _judged(items: Sequence[_Item]) -> Judged:
+    return [(item.index, item.relevance_score) for item in items]
+
+
+def _plain(wanted: Wanted, endpoint: Endpoint, **more: Any) -> RankingForm:
+    """A query, documents, and a list of results, as most have it."""
+    fixed = without_empty({"model": wanted.model, **more})
+    return RankingForm(endpoint, lambda query, texts: {**fixed, "query": query, "documents": texts}, _result_scores)
+
+
+def _number(wanted: Wanted, name: str) -> int | None:
+    return wanted.params.count(name, 1) if wanted.params.text(name) else None
+
+
+def _vllm(wanted: Wanted) -> RankingForm:
+    truncation = wanted.params.text("truncate_prompt_tokens")
+    token_count = whole_number(truncation)
+    if truncation and token_count is None:
+        raise RequestError(f"Rerank params error, truncate_prompt_tokens: {truncation} is not a number")
+    more = {"truncate_prompt_tokens": token_count} if truncation else {}
+    return _plain(wanted, _hosted(wanted, "/v1/rerank"), **more)
+
+
+def _tei(wanted: Wanted) -> RankingForm:
+    fixed = tei_truncation(wanted)
+
+    def scores(answer: bytes) -> Judged:
+        return [(item.index, item.score) for item in msgspec.json.decode(answer, type=list[_TeiItem])]
+
+    return RankingForm(
+        _hosted(wanted, "/rerank"), lambda query, texts: {**fixed, "query": query, "texts": texts}, scores
+    )
+
+
+def _hosted(wanted: Wanted, target: str) -> Endpoint:
+    """At a server of the user's own."""
+    if not wanted.named_address:
+        raise RequestError("rerank function lost params endpoint")
+    return wanted.endpoint(wanted.address_named(target), _batch(wanted, 32), wanted.optional_key())
+
+
+def _batch(wanted: Wanted, most: int) -> int:
+    return wanted.params.count("max_client_batch_size", most)
+
+
+def _cohere(wanted: Wanted) -> RankingForm:
+    address, key = wanted.address("https://api.cohere.com/v2/rerank"), wanted.key("MILVUS_COHERE_API_KEY")
+    endpoint = wanted.endpoint(address, _batch(wanted, 128), key)
+    return _plain(wanted, endpoint, max_tokens_per_doc=_number(wanted, "max_tokens_per_doc"))
+
+
+def _siliconflow(wanted: Wanted) -> RankingForm:
+    address, key = wanted.address("https://api.siliconflow.cn/v1/rerank"), wanted.key("MILVUS_SILICONFLOW_API_KEY")
+    more = {name: _number(wanted, name) for name in ("max_chunks_per_doc", "overlap_tokens")}
+    return _plain(wanted, wanted.endpoint(address, _batch(wanted, 128), key), **more)
+
+
+def _voyageai(wanted: Wanted) -> RankingForm:
+    address, key = wanted.address("https://api.voyageai.com/v1/rerank"), wanted.key("MILVUS_VOYAGEAI_API_KEY")
+    truncation = wanted.params.truth("truncation", default=True)
+
+    def body(query: str, texts: Sequence[str]) -> object:
+        return {"model": wanted.model, "query": query, "documents": texts, "truncation": truncation}
+
+    endpoint = wanted.endpoint(address, _batch(wanted, 128), key)
+    return RankingForm(endpoint, body, lambda answer: _judged(msgspec.json.decode(answer, type=_Data).data))
+
+
+def _ali(wanted: Wanted) -> RankingForm:
+    address = wanted.address("https://dashscope.aliyuncs.com/api/v1/services/rerank/text-rerank/text-rerank")
+    endpoint = wanted.endpoint(address, _batch(wanted, 128), wanted.key("MILVUS_DASHSCOPE_API_KEY"))
+
+    def body(query: str, texts: Sequence[str]) -> object:
+        return {"model": wanted.model, "input": {"query": query, "documents": texts}}
+
+    return RankingForm(endpoint, body, lambda answer: _judged(msgspec.json.decode(answer, type=_Output).output.results))
+
+
+def _huggingface(wanted: Wanted) -> RankingForm:
+    def body(query: str, texts: Sequence[str]) -> object:
+        return {"inputs": {"source_sentence": query, "sentences": texts}}
+
+    endpoint = huggingface_endpoint(wanted, "sentence-similarity", 32)
+    return RankingForm(endpoint, body, lambda answer: list(enumerate(msgspec.json.decode(answer, type=list[float]))))
+
+
+FORMS: Final[Mapping[str, Callable[[Wanted], RankingForm]]] = {
+    "vllm": _vllm,
+    "tei": _tei,
+    "siliconflow": _siliconflow,
+    "cohere": _cohere,
+    "voyageai": _voyageai,
+    "ali": _ali,
+    "huggingface": _huggingface,
+}

@@ -1,0 +1,65 @@
+"""A new connection, until its first bytes say which protocol it speaks."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from elanus.http.application import Peer
+from elanus.http.certificate_subject import subject_of
+from elanus.http.frames import PREFACE
+from elanus.http.http1 import Http1Connection
+from elanus.http.http2 import Http2Connection
+from elanus.http.limits import GREETING_S_MAX
+from elanus.http.server_state import Host
+
+
+class Greeting(asyncio.Protocol):
+    """Hands the connection over to `Http2Connection` or `Http1Connection`."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._data = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Somebody has connected."""
+        self._transport = cast("asyncio.Transport", transport)
+        self._timer = self._host.loop.call_later(GREETING_S_MAX, self._transport.abort)
+        self._host.began(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Enough bytes tell."""
+        self._data += data
+        is_http2 = self._data.startswith(PREFACE)
+        if not is_http2 and PREFACE.startswith(self._data):
+            return
+        self._timer.cancel()
+        self._host.ended(self)
+        kind = Http2Connection if is_http2 else Http1Connection
+        connection = kind(self._host, self._transport, _peer_of(self._transport))
+        self._host.began(connection)
+        self._transport.set_protocol(connection)
+        rest = self._data.removeprefix(PREFACE) if is_http2 else self._data
+        if rest:
+            connection.data_received(rest)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        """It left without a word."""
+        self._timer.cancel()
+        self._host.ended(self)
+
+    def retire(self) -> None:
+        """Nothing was asked yet."""
+        self._transport.close()
+
+    def cut(self) -> None:
+        """End at once."""
+        self._transport.abort()
+
+
+def _peer_of(transport: asyncio.Transport) -> Peer:
+    name = transport.get_extra_info("peername")
+    address = f"{name[0]}:{name[1]}" if isinstance(name, tuple) else "unix:"
+    is_encrypted = transport.get_extra_info("ssl_object") is not None
+    certificate = transport.get_extra_info("peercert")
+    return Peer(address, is_encrypted, certificate or None, subject_of(certificate) if certificate else "")

@@ -1,0 +1,106 @@
+"""One request of an HTTP/2 connection and its answer."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from elanus.http import grpc
+from elanus.http.application import Method, Peer
+from elanus.http.flow_control import Outgoing
+from elanus.http.headers import Headers
+
+_PSEUDO: Final = frozenset((b":method", b":path", b":scheme", b":authority"))
+_FORBIDDEN: Final = frozenset((b"connection", b"transfer-encoding", b"upgrade", b"keep-alive", b"proxy-connection"))
+_LENGTH_DIGITS_MAX: Final = 18
+_PLAIN_NAMES_MAX: Final = 1024
+_PLAIN_NAME_BYTES_MAX: Final = 64
+_plain_names: set[bytes] = set()
+"""Names that were met, are right, and say nothing to the server."""
+
+
+class Exchange(Outgoing):
+    """To a gRPC method it is the `GrpcCall`."""
+
+    __slots__ = (
+        "body",
+        "body_bytes",
+        "expected_bytes",
+        "has_begun",
+        "headers",
+        "is_grpc",
+        "method",
+        "peer",
+        "pseudo",
+        "received",
+        "task",
+        "timeout",
+        "timer",
+    )
+
+    def __init__(self, number: int, window_bytes: int, peer: Peer) -> None:
+        super().__init__(number, window_bytes)
+        self.peer = peer
+        self.headers: Headers = ()
+        self.pseudo: dict[bytes, bytes] = {}
+        """`:method`, `:path`, `:scheme` and `:authority`."""
+        self.is_grpc = False
+        self.timeout = b""
+        """As gRPC writes it; empty: none."""
+        self.method: Method | None = None
+        self.body: list[bytes] = []
+        self.body_bytes = 0
+        """What of the memory of all connections it holds."""
+        self.expected_bytes = -1
+        """By `content-length`."""
+        self.received = 0
+        """Bytes that were not given back to the stream's window yet."""
+        self.has_begun = False
+        """Whether headers were sent and messages may follow."""
+        self.task: asyncio.Task[None] | None = None
+        """None until the request is complete."""
+        self.timer: asyncio.TimerHandle | None = None
+
+    def accept(self, headers: Headers) -> bool:
+        """Take the headers of a request; False where they break the rules."""
+        pseudo = self.pseudo
+        for count, (name, value) in enumerate(headers):
+            if name[:1] != b":":
+                self.headers = headers[count:]
+                break
+            if name in pseudo or name not in _PSEUDO:
+                return False
+            pseudo[name] = value
+        return (
+            b":method" in pseudo
+            and b":scheme" in pseudo
+            and bool(pseudo.get(b":path"))
+            and all(name in _plain_names or self._take(name, value) for name, value in self.headers)
+        )
+
+    def _take(self, name: bytes, value: bytes) -> bool:
+        if name == b"content-type":
+            self.is_grpc = value.startswith(grpc.CONTENT_TYPE)
+        elif name == b"grpc-timeout":
+            self.timeout = value
+        elif name == b"te":
+            return value == b"trailers"
+        elif name == b"content-length":
+            if not value.isdigit() or len(value) > _LENGTH_DIGITS_MAX or self.expected_bytes not in (-1, int(value)):
+                return False
+            self.expected_bytes = int(value)
+        else:
+            is_right = name not in _FORBIDDEN and name[:1] != b":" and name == name.lower() and bool(name)
+            if is_right and len(_plain_names) < _PLAIN_NAMES_MAX and len(name) <= _PLAIN_NAME_BYTES_MAX:
+                _plain_names.add(name)
+            return is_right
+        return True
+
+    def announced_bytes(self) -> int:
+        """The size of the request's body as far as it has come or was told; of a gRPC request, that of its message."""
+        size = max(self.body_bytes, self.expected_bytes)
+        if not self.is_grpc:
+            return size
+        first = self.body[0] if self.body else b""
+        told = int.from_bytes(first[1 : grpc.MESSAGE_HEAD_BYTES], "big") if len(first) >= grpc.MESSAGE_HEAD_BYTES else 0
+        return max(size - grpc.MESSAGE_HEAD_BYTES, told)

@@ -1,0 +1,89 @@
+"""Puts vectors into an order in which neighbours lie near one another, so that they can be dealt out as numbers are.
+
+The space is divided into cells, each around one centre. The centres are those of the balls that segments have already
+(`balls`), so that no vector has to be read for it. They are put in a row by and by: the direction in which they differ
+most is found, those on one side come first, and each part is divided likewise. A run of the row is then a connected
+part of the space, more or less, and a segment that holds a run of it has few balls far from one another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.index.clustering.bounding_spheres import centres_of, nearest_centres
+from elanus.index.contract import Floats, Rows
+from elanus.index.vectors import Vectors
+from elanus.model.segment import Cells, Region
+
+CELLS_MAX: Final = 1024
+"""Each vector that is dealt out is compared with every centre."""
+LEAST_SHARE: Final = 0.25
+TURNS: Final = 8
+"""Steps by which a direction is found; it need not be the best."""
+
+
+def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
+    """Cells for the vectors of segments with these regions."""
+    centres = np.concatenate([np.empty((0, dimension), np.float32), *map(centres_of, filter(_has_balls, regions))])
+    if not len(centres):
+        centres = np.zeros((1, dimension), np.float32)
+    counts = np.array([count for region in regions for count in region.counts] or [1], np.float64)
+    row = _in_a_row(centres, counts)
+    centres, counts = centres[row], counts[row]
+    if len(centres) > CELLS_MAX:
+        starts = np.linspace(0, len(centres), CELLS_MAX, endpoint=False).astype(np.int64)
+        sums = np.add.reduceat(centres * counts[:, None], starts, axis=0)
+        centres = sums / np.add.reduceat(counts, starts)[:, None]
+    return Cells(order_id, dimension, np.asarray(centres, np.float32).tobytes())
+
+
+def cell_numbers(cells: Cells, vectors: Vectors) -> Rows:
+    """The cell of each vector."""
+    return nearest_centres(vectors, np.frombuffer(cells.centres, np.float32).reshape(-1, cells.dimension))
+
+
+def _has_balls(region: Region) -> bool:
+    return len(region.counts) > 0
+
+
+def _in_a_row(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
+    """Their places, neighbours beside one another."""
+    done: list[Rows] = []
+    left = [np.arange(len(centres))]
+    while left:
+        places = left.pop()
+        if len(places) <= max(1, len(centres) // CELLS_MAX):
+            done.append(places)
+            continue
+        near, far = _divided(places, centres, counts)
+        if done and _distance(centres, done[-1], near) > _distance(centres, done[-1], far):
+            near, far = far, near
+        left += [far, near]
+    return np.concatenate(done)
+
+
+def _divided(places: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
+    """Two parts on two sides of a plane, which lies where the gap is widest that leaves each at least a quarter of the
+    vectors."""
+    weights = counts[places] / counts[places].sum()
+    away = centres[places] - weights @ centres[places]
+    direction = away[np.einsum("ij,ij->i", away, away).argmax()]
+    for _ in range(TURNS):
+        length = np.linalg.norm(direction)
+        if not length:
+            break
+        direction = (weights * (away @ (direction / length))) @ away
+    along = away @ direction
+    order = np.argsort(along, kind="stable")
+    before = np.cumsum(weights[order])[:-1]
+    gaps = np.where((before < LEAST_SHARE) | (before > 1 - LEAST_SHARE), -1, np.diff(along[order]))
+    cut = int(gaps.argmax()) + 1
+    return places[order[:cut]], places[order[cut:]]
+
+
+def _distance(centres: Floats, some: Rows, others: Rows) -> float:
+    return float(np.linalg.norm(centres[some].mean(axis=0) - centres[others].mean(axis=0)))

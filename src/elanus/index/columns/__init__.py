@@ -1,0 +1,1 @@
+"""Vector columns other than dense floats, and how each is scored."""

@@ -1,0 +1,123 @@
+"""MinHash signatures: binary vectors that are numbers of 8, 16, 32 or 64 bits, one after the other.
+
+MHJACCARD is the share of places at which two signatures hold the same number. It estimates how far two sets overlap,
+|a and b| / |a or b|. A signature falls into bands of equally many numbers, and two that have a whole band in common are
+likely near duplicates (Leskovec, Rajaraman and Ullman, Mining of Massive Datasets, 3.4). A search through MINHASH_LSH
+finds such rows alone, unless it asks for the nearest ones whatever they share.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.index.columns.whole_query_scan import Scored
+from elanus.index.contract import Bytes, Floats, Rows, SearchParams
+from elanus.index.errors import IndexParameterError
+from elanus.index.parameters import INT32_MAX, ChoiceParameter, FlagParameter, IntegerParameter, Parameter
+from elanus.model.schema import FieldSchema
+from elanus.model.types import Metric
+
+Numbers: TypeAlias = npt.NDArray[np.unsignedinteger[Any]]
+
+FUNCTION_BITS: Final = 32
+"""Of the numbers that the function MinHash makes."""
+BITS: Final = ChoiceParameter(
+    "mh_element_bit_width",
+    ("8", "16", "32", "64"),
+    "8",
+    "param 'mh_element_bit_width' ({}) should be one of 8, 16, 32, 64",
+)
+BANDS: Final = IntegerParameter("mh_lsh_band", 1, INT32_MAX, 1)
+RANKS_ALL: Final = FlagParameter("mh_search_with_jaccard", False)
+"""Whether a search wants the nearest rows whatever they share with the query."""
+LSH: Final = "MINHASH_LSH"
+BLOCK_BYTES: Final = 1 << 20
+NUMBER_NS: Final = 0.8
+ROW_NS: Final = 2.0
+"""Cost of one query for each number and row that it is compared with. Measured at 100k rows of 128 numbers."""
+
+
+def number_bits(params: Mapping[str, str], field: FieldSchema) -> int:
+    """How wide the numbers of the field are, by an index definition of it."""
+    default = str(FUNCTION_BITS) if field.holds_signatures else BITS.default or ""
+    return int(BITS.parse(params.get(BITS.name, default)))
+
+
+def check_signatures(params: Mapping[str, str], field: FieldSchema) -> None:
+    """Raise `IndexParameterError` unless the field's vectors are signatures as the definition describes them."""
+    bits = number_bits(params, field)
+    if field.holds_signatures and bits != FUNCTION_BITS:
+        raise IndexParameterError(
+            f"{BITS.name} must be {FUNCTION_BITS} for the output of a MinHash function, got {bits}"
+        )
+    if field.dimension % bits:
+        raise IndexParameterError(f"dimension {field.dimension} is not a multiple of {BITS.name} {bits}")
+    bands, count = BANDS.parse(params.get(BANDS.name, "1")), field.dimension // bits
+    if count % bands:
+        raise IndexParameterError(f"{BANDS.name} {bands} does not divide the {count} numbers of a signature")
+
+
+def search_params(params: Mapping[str, str], field: FieldSchema, asked: SearchParams) -> dict[str, int]:
+    """What a search must say of the signatures, by the definition of its index and the parameters that it came with."""
+    by_bands = params.get("index_type") == LSH and not asked.get(RANKS_ALL.name)
+    return {BITS.name: number_bits(params, field), BANDS.name: int(params.get(BANDS.name, 1)) if by_bands else 0}
+
+
+def numbers_of(vectors: Bytes, bits: int) -> Numbers:
+    """The numbers (n, places) of vectors; a view."""
+    return vectors.view(f"u{bits // 8}")
+
+
+def share_of(equal_counts: npt.NDArray[Any], place_count: int) -> Floats:
+    """The score of rows that have so many numbers in common with the query."""
+    return np.asarray(equal_counts / np.float32(place_count), np.float32)
+
+
+@dataclass(frozen=True)
+class Signatures:
+    """A column of signatures as one search scores it; see `scored.ScoredVectors`. `band_count` 0: every row is a hit,
+    else those that share a whole band with the query."""
+
+    numbers: Numbers
+    band_count: int
+
+    @classmethod
+    def of(cls, vectors: Bytes, params: SearchParams) -> Signatures:
+        """With what `search_params` said."""
+        return cls(numbers_of(vectors, _whole(params, BITS)), _whole(params, BANDS))
+
+    def __len__(self) -> int:
+        return len(self.numbers)
+
+    def cost_us(self, queries: np.ndarray) -> float:
+        """See the constants."""
+        return len(queries) * (self.numbers.size * NUMBER_NS + len(self) * ROW_NS) / 1000
+
+    def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
+        """Block by block, so that what is compared stays in the cache."""
+        asked = query.view(self.numbers.dtype)
+        chosen = np.arange(len(self)) if rows is None else rows
+        equal_counts = np.empty(len(chosen), np.uint16)
+        step = max(1, BLOCK_BYTES // query.nbytes)
+        for start in range(0, len(chosen), step):
+            block = slice(start, start + step)
+            equal = self.numbers[block if rows is None else rows[block]] == asked
+            np.add.reduce(equal.view(np.uint8), axis=1, dtype=np.uint16, out=equal_counts[block])
+        if self.band_count:
+            width = len(asked) // self.band_count
+            near = np.flatnonzero(equal_counts >= width)
+            bands = (self.numbers[chosen[near]] == asked).reshape(len(near), self.band_count, width)
+            near = near[bands.all(axis=2).any(axis=1)]
+            chosen, equal_counts = chosen[near], equal_counts[near]
+        return Scored(chosen, share_of(equal_counts, len(asked)))
+
+
+def _whole(params: SearchParams, parameter: Parameter) -> int:
+    value = params[parameter.name]
+    assert isinstance(value, int)
+    return value

@@ -1,0 +1,84 @@
+"""FAISS: an index that is named as faiss's own factory names it, `faiss_index_name="IVF64,Flat"`.
+
+Names stand for the types that are served here, so that what a definition may ask for in size and time is bounded as it
+is for these, and answers are scored as exactly. The factory knows more names; those are refused.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from elanus.index.columns.binary import BINARY_METRICS, BinFlat
+from elanus.index.contract import IndexType, ResolvedIndex
+from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
+from elanus.index.errors import IndexParameterError
+from elanus.index.graphs.hnsw import EF, Hnsw
+from elanus.index.graphs.hnsw_pq import HnswPq
+from elanus.index.graphs.hnsw_sq import HnswSq
+from elanus.index.inverted_file.ivf import NPROBE
+from elanus.index.inverted_file.ivf_binary import BinIvfFlat
+from elanus.index.inverted_file.ivf_flat import IvfFlat
+from elanus.index.inverted_file.ivf_pq import IvfPq
+from elanus.index.inverted_file.ivf_rabitq import IvfRabitq
+from elanus.index.inverted_file.ivf_sq8 import IvfSq8
+from elanus.index.scan.flat import Flat
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType
+
+NAME_KEY: Final = "faiss_index_name"
+_LISTS: Final = r"IVF(?P<nlist>\d{1,9})"
+_GRAPH: Final = r"HNSW(?P<M>\d{1,9})"
+_PARTS: Final = r"PQ(?P<m>\d{1,9})(x(?P<nbits>\d{1,9}))?"
+_NAMES: Final[Mapping[str, IndexType]] = {
+    "Flat": Flat(),
+    f"{_LISTS},Flat": IvfFlat(),
+    f"{_LISTS},SQ8": IvfSq8(),
+    f"{_LISTS},{_PARTS}": IvfPq(),
+    f"{_LISTS},RaBitQ": IvfRabitq(),
+    f"{_GRAPH}(,Flat)?": Hnsw(),
+    f"{_GRAPH},(?P<sq_type>SQ[68])": HnswSq(),
+    f"{_GRAPH},{_PARTS}": HnswPq(),
+    "BFlat": BinFlat(),
+    r"BIVF(?P<nlist>\d{1,9})": BinIvfFlat(),
+}
+"""What a name looks like; its groups are build parameters of the type."""
+
+
+class FaissNamed(Declaration):
+    """The type itself."""
+
+    name = "FAISS"
+    data_types = FLOAT_TYPES | {DataType.BINARY_VECTOR}
+    metrics = FLOAT_METRICS | BINARY_METRICS
+    search_parameters = (NPROBE, EF)
+
+    def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
+        """As the type that is meant, whose parameters must be in their ranges."""
+        super().check_field(params, field)
+        kind, given = _meant(params)
+        for one in kind.build_parameters:
+            if one.name in given:
+                one.parse(given[one.name])
+        kind.check_field(given, field)
+
+    def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
+        """The type that is meant."""
+        kind, given = _meant(params)
+        return kind.resolve(given, field)
+
+
+def _meant(params: Mapping[str, str]) -> tuple[IndexType, dict[str, str]]:
+    name = params.get(NAME_KEY, "")
+    if not name:
+        raise IndexParameterError(f"param '{NAME_KEY}' not exist in json")
+    for pattern, kind in _NAMES.items():
+        found = re.fullmatch(pattern, name, re.IGNORECASE)
+        if found is not None:
+            said = {key: value for key, value in found.groupdict().items() if value is not None}
+            return kind, {**params, **said, "index_type": kind.name}
+    raise IndexParameterError(
+        f"{NAME_KEY} {name} is not served; served: Flat, IVFn with Flat, SQ8, PQm or RaBitQ, HNSWn alone or with SQ6, "
+        "SQ8 or PQm, BFlat and BIVFn"
+    )

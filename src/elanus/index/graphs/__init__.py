@@ -1,0 +1,1 @@
+"""Graph indexes: HNSW with its quantized variants, and DiskANN."""

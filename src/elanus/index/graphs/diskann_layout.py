@@ -1,0 +1,179 @@
+"""The nodes of DISKANN on a disk: how they lie in groups, where these are read from, and the walk over them.
+
+A group is as many whole sectors of `SECTOR_BYTES` as one record needs, with as many records as fit; a record is as
+`compiled.beam` says. What is in memory are the codes of all nodes and the groups near the entry, which every walk
+passes; neither grows. Where all groups are mapped, a walk goes to its end without a stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, Protocol, TypeAlias
+
+import msgspec
+import numpy as np
+
+from elanus.base.runtime.interfaces import ReadFile
+from elanus.index.compiled.beam import Asked, Placing, Records, Walk, begun
+from elanus.index.compiled.vamana import Adjacency
+from elanus.index.contract import Floats
+from elanus.index.file import ALIGNMENT
+
+SECTOR_BYTES: Final = ALIGNMENT
+WORD_BYTES: Final = 4
+
+Advance: TypeAlias = Callable[[np.ndarray, Asked, Records, Walk], int]
+
+
+class NodeGroups(Protocol):
+    """Where groups of nodes are read from."""
+
+    def first(self, count: int) -> np.ndarray:
+        """At least so many of the first groups, (groups, words), to be kept in memory."""
+        ...
+
+    def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
+        """Fill one buffer with each group."""
+        ...
+
+
+class MappedGroups:
+    """Groups in memory: while an index is built, and where it is no local file."""
+
+    def __init__(self, nodes: np.ndarray) -> None:
+        self._nodes = nodes
+
+    def first(self, count: int) -> np.ndarray:
+        return self._nodes
+
+    def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
+        raise AssertionError("all groups are in memory")
+
+
+class FileGroups:
+    """Groups in a file, from an offset on."""
+
+    def __init__(self, file: ReadFile, offset: int, group_bytes: int) -> None:
+        self._file = file
+        self._offset = offset
+        self._group_bytes = group_bytes
+
+    def first(self, count: int) -> np.ndarray:
+        groups = np.empty((count, self._group_bytes // WORD_BYTES), np.uint32)
+        if count:
+            self.read(range(count), [memoryview(group.view(np.uint8).data) for group in groups])
+        return groups
+
+    def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
+        self._file.read_pieces([self._offset + group * self._group_bytes for group in groups], into)
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """How nodes lie in groups."""
+
+    dimension: int
+    degree: int
+
+    @property
+    def record_words(self) -> int:
+        """Vector, count, neighbours."""
+        return self.dimension + 1 + self.degree
+
+    @property
+    def group_words(self) -> int:
+        """The length of one group in words: whole sectors."""
+        return -(-self.record_words * WORD_BYTES // SECTOR_BYTES) * SECTOR_BYTES // WORD_BYTES
+
+    @property
+    def group_nodes(self) -> int:
+        """Records in one group."""
+        return self.group_words // self.record_words
+
+    @property
+    def placing(self) -> Placing:
+        """This layout as the kernel takes it."""
+        return Placing(self.group_nodes, self.group_words, self.record_words, self.degree)
+
+
+def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
+    """The section `nodes`."""
+    count = len(vectors)
+    groups = -(-count // layout.group_nodes)
+    words = np.zeros((groups, layout.group_words), np.uint32)
+    used = words[:, : layout.group_nodes * layout.record_words].reshape(groups, layout.group_nodes, -1)
+    places = np.divmod(np.arange(count), layout.group_nodes)
+    dimension = layout.dimension
+    used[places[0], places[1], :dimension] = vectors.view(np.uint32)
+    used[places[0], places[1], dimension] = graph.degrees
+    used[places[0], places[1], dimension + 1 :] = graph.neighbours[:, : layout.degree].view(np.uint32)
+    return words
+
+
+class DiskGraph:
+    """The searchable part: codes in memory, groups behind a reader. Any number of threads may search it at once."""
+
+    def __init__(self, layout: Layout, books: Floats, codes: np.ndarray, groups: NodeGroups, kept_groups: int) -> None:
+        self._placing = layout.placing
+        self._books = books
+        self._book_squares = np.einsum("mcd,mcd->mc", books, books)
+        self._codes = codes.view()
+        self._codes.flags.writeable = False
+        self._groups = groups
+        self._kept_groups = kept_groups
+        self._kept: np.ndarray | None = None
+
+    def walk(self, queries: Floats, list_size: int, beam: int, is_distance: bool, advance: Advance) -> Walk:
+        """Walks of queries (q, dim) that kept `list_size` nodes each, to their ends. `advance` is the kernel `step`, in
+        the form that suits the caller: numba takes more memory than the codes of a million vectors."""
+        asked = Asked(queries, self._tables(queries, is_distance), is_distance)
+        walk = begun(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
+        walk.distances[:, 0] = asked.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
+        kept = self._kept_words()
+        kept_count = min(kept.size // self._placing.group_words * self._placing.group_nodes, len(self._codes))
+        is_all_kept = kept_count == len(self._codes)
+        words = np.empty((0 if is_all_kept else walk.frontier.size, self._placing.group_words), np.uint32)
+        buffers = [memoryview(row.view(np.uint8).data) for row in words]
+        flat, starts = words.reshape(-1), np.zeros(walk.frontier.shape, np.int64)
+        records = Records(
+            floats=flat.view(np.float32),
+            integers=flat.view(np.int32),
+            starts=starts,
+            kept_floats=kept.view(np.float32),
+            kept_integers=kept.view(np.int32),
+            kept_count=kept_count,
+            placing=self._placing,
+        )
+        remaining = len(queries)
+        while remaining:
+            if not is_all_kept:
+                self._fetch(walk, records, buffers)
+            remaining = advance(self._codes, asked, records, walk)
+        return walk
+
+    def _fetch(self, walk: Walk, records: Records, buffers: Sequence[memoryview]) -> None:
+        """Read the frontier's groups that are not kept, each once, and say where the records are."""
+        placing, frontier = self._placing, walk.frontier
+        wanted = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]
+        away = np.nonzero(wanted & (frontier >= records.kept_count))
+        nodes = frontier[away].astype(np.int64)
+        if len(nodes):
+            groups, slots = np.unique(nodes // placing.group_nodes, return_inverse=True)
+            self._groups.read(groups.tolist(), buffers[: len(groups)])
+            records.starts[away] = slots * placing.group_words + nodes % placing.group_nodes * placing.record_words
+
+    def _kept_words(self) -> np.ndarray:
+        """The groups near the entry, read at the first search. Two threads may both read them."""
+        if self._kept is None:
+            kept = self._groups.first(self._kept_groups).reshape(-1)
+            kept.flags.writeable = False
+            self._kept = kept
+        return self._kept
+
+    def _tables(self, queries: Floats, is_distance: bool) -> Floats:
+        """What each code of each part adds to a query's distance, less what is the same for all, (q, m, 256)."""
+        part_count, _, width = self._books.shape
+        padded = np.zeros((len(queries), part_count * width), np.float32)
+        padded[:, : queries.shape[1]] = queries
+        parts = padded.reshape(len(queries), part_count, width).transpose(1, 2, 0)
+        products = np.matmul(self._books, parts).transpose(2, 0, 1)
+        return np.ascontiguousarray(self._book_squares - 2 * products if is_distance else -products, np.float32)

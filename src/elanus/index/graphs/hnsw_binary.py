@@ -1,0 +1,83 @@
+"""HNSW over binary vectors: faiss's graph by the number of bits in which two vectors differ.
+
+JACCARD divides that number by how many bits either has. Rows near a query share most of its bits, and so have about as
+many as it: what is near by JACCARD is near by HAMMING, in nearly the same order. So the same graph serves it as one
+over codes does: HAMMING chooses candidates, which are scored by JACCARD. The build measures how many there must be
+(`calibrate`); where no number is enough, searches are exact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from elanus.index.calibrate import calibrate
+from elanus.index.columns.binary import sample_bits
+from elanus.index.contract import BestRows, Bytes
+from elanus.index.file import Trailer, map_faiss, write
+from elanus.index.graphs.hnsw_search_params import walk
+from elanus.index.parameters import Setting
+from elanus.index.scan.faiss_kernels import fill_graph, library, threads_set
+from elanus.model.types import Metric
+
+GRAPH_METRICS: Final = frozenset({Metric.HAMMING, Metric.JACCARD})
+VISIT_US: Final = 0.8
+VISIT_BIT_US: Final = 0.0005
+"""Cost of each candidate that a search keeps in mind, and of each of its bits. Measured at 20k rows of 128 to 3072
+bits."""
+_ROW_BITS: Final = 32
+_NOTHING: Final = np.iinfo(np.int64).max
+
+
+class BitGraph:
+    """A mapped graph; scores are numbers of differing bits."""
+
+    def __init__(self, data: memoryview) -> None:
+        self._index, self._alive = map_faiss(data, is_binary=True)
+
+    def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
+        """The k nearest rows that faiss finds, equal ones by row: all that it kept in mind are looked at for that."""
+        return nearest_bits(self._index, np.ascontiguousarray(queries, np.uint8), k, parameters)
+
+
+def nearest_bits(index: Any, queries: Bytes, k: int, parameters: Any) -> BestRows:
+    """As `BitGraph.search`."""
+    distances, rows = index.search(queries, max(k, parameters.efSearch), params=parameters)
+    keys = np.where(rows < 0, _NOTHING, (distances.astype(np.int64) << _ROW_BITS) | rows)
+    keys = np.sort(keys, axis=1)[:, :k]
+    return _unpacked(keys)
+
+
+def _unpacked(keys: npt.NDArray[np.int64]) -> BestRows:
+    is_there = keys != _NOTHING
+    scores = np.where(is_there, keys >> _ROW_BITS, np.inf).astype(np.float32)
+    return BestRows(scores, np.where(is_there, keys & ((1 << _ROW_BITS) - 1), -1))
+
+
+def build_bits(
+    trailer: Trailer, values: Bytes, threads: int, ladder: Callable[[int], Sequence[int]]
+) -> Sequence[memoryview]:
+    """The file: the graph over all vectors (n, dim / 8), calibrated with the efforts of `ladder`."""
+    values = np.ascontiguousarray(values, np.uint8)
+    with threads_set(threads):
+        index = _graph(values, trailer.params)
+
+        def search(queries: np.ndarray, k: int, ef: int) -> BestRows:
+            return nearest_bits(index, queries, k, walk(ef))
+
+        metric = trailer.metric
+        chosen_from = len(values) if metric is Metric.JACCARD else 0
+        efforts = calibrate(search, sample_bits(values, metric), ladder, chosen_from)
+    return write(index, msgspec.structs.replace(trailer, efforts=efforts))
+
+
+def _graph(values: Bytes, params: Mapping[str, Setting]) -> Any:
+    index = library().IndexBinaryHNSW(8 * values.shape[1], int(params["M"]))
+    index.hnsw.efConstruction = int(params["efConstruction"])
+    if len(values):
+        fill_graph(index, values)
+    return index

@@ -1,0 +1,1 @@
+"""Inverted file (IVF) indexes and SCANN."""

@@ -1,0 +1,1 @@
+"""Inverted indexes over sparse vectors, BM25 terms and MinHash signatures."""

@@ -1,0 +1,159 @@
+"""MINHASH_LSH: for each place of the signatures its numbers in order, and the rows that hold them.
+
+A query looks up each of its numbers. Few rows share any with it, and for these it is known exactly how many: so the
+index finds the very best rows with their true scores, and those that share a whole band, however many bands there are.
+Two arrays make the file: `numbers` (places, n), ascending in each line, and `rows` int32 (places, n) beside them.
+
+Milvus's `mh_lsh_code_in_mem`, `with_raw_data`, `mh_lsh_bloom_false_positive_prob`, `refine_k` and `mh_lsh_batch_search`
+trade memory or recall for speed there. They are checked and have no effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+
+from elanus.base.chunked_numpy import distinct, stable_order
+from elanus.base.errors import check
+from elanus.base.runtime.thread_pools import run_in_threads
+from elanus.index.columns.minhash import BANDS, BITS, LSH, RANKS_ALL, Numbers, number_bits, numbers_of, share_of
+from elanus.index.contract import BestRows, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.declaration import Declaration
+from elanus.index.exact_index import CompleteIndex
+from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
+from elanus.index.parameters import INT32_MAX, FlagParameter, IntegerParameter, NumberParameter
+from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.index.scan.range_search import in_range
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType, Metric
+
+CALL_US: Final = 100.0
+PLACE_US: Final = 5.0
+ROW_NS: Final = 0.5
+"""Cost of one query, for each place of the signatures and for each row. Measured at 100k rows of 128 numbers."""
+
+
+class SignatureIndex(CompleteIndex):
+    """A mapped file."""
+
+    index_type = LSH
+    metric = Metric.MHJACCARD
+
+    def __init__(self, data: memoryview) -> None:
+        trailer = read_trailer(data)
+        self._numbers: list[Numbers] = list(read_array(data, trailer, "numbers"))
+        self._rows: list[Rows] = list(read_array(data, trailer, "rows"))
+        self._bits = int(trailer.params[BITS.name])
+        self.row_count = trailer.row_count
+        self.dimension = trailer.dimension
+        self.size_bytes = len(data)
+
+    def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
+        """See the contract and `CompleteIndex`; queries are uint8 (q, dim / 8)."""
+        check(8 * queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
+        check(params[BITS.name] == self._bits, "the numbers of the query have another width")
+        band_count = params[BANDS.name]
+        assert isinstance(band_count, int)
+        answer = empty_answer(len(queries), k, self.metric)
+        for place, query in enumerate(numbers_of(np.ascontiguousarray(queries), self._bits)):
+            holders = self._holders(query)
+            equal_counts = np.zeros(self.row_count, np.uint16)
+            for rows in filter(len, holders):
+                equal_counts[rows] += 1
+            if band_count:
+                rows = _passing(_sharing(holders, band_count), mask)
+            else:
+                rows = _passing(np.flatnonzero(equal_counts), mask)
+                rows = rows if len(rows) >= k else np.union1d(rows, self._unlike(equal_counts, k, len(rows), mask))
+            scores = share_of(equal_counts[rows], len(query))
+            if "radius" in params:
+                inside = in_range(scores, self.metric, params)
+                rows, scores = rows[inside], scores[inside]
+            best = best_of(scores, rows, k, self.metric)
+            answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
+        return answer
+
+    def _holders(self, query: Numbers) -> list[Rows]:
+        """Of each place the rows that hold the query's number there."""
+        starts = [numbers.searchsorted(number) for numbers, number in zip(self._numbers, query, strict=True)]
+        stops = [numbers.searchsorted(number, "right") for numbers, number in zip(self._numbers, query, strict=True)]
+        return [rows[start:stop] for rows, start, stop in zip(self._rows, starts, stops, strict=True)]
+
+    def _unlike(self, equal_counts: np.ndarray, k: int, alike: int, mask: RowMask | None) -> Rows:
+        """The first k rows that share no number with the query: the best there are after the `alike` ones that do."""
+        first = np.arange(min(k + alike, self.row_count)) if mask is None else mask.rows[: k + alike]
+        return np.asarray(first[equal_counts[first] == 0])
+
+    def cost_us(self, k: int, params: SearchParams) -> float:
+        """See the constants."""
+        looked_at = 0 if params.get(BANDS.name) else self.row_count
+        return CALL_US + len(self._rows) * PLACE_US + looked_at * ROW_NS / 1000
+
+    def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
+        """See `CompleteIndex`."""
+        return len(queries) * self.cost_us(1, {})
+
+
+def _passing(rows: Rows, mask: RowMask | None) -> Rows:
+    return rows if mask is None else rows[mask.keep[rows]]
+
+
+def _sharing(holders: Sequence[Rows], band_count: int) -> Rows:
+    """The rows that hold all of the query's numbers of a band, ascending."""
+    width = len(holders) // band_count
+    found = [np.empty(0, np.int64)]
+    for start in range(0, len(holders), width):
+        band = holders[start : start + width]
+        if all(map(len, band)):
+            together = np.sort(np.concatenate(band))
+            found.append(together[width - 1 :][together[width - 1 :] == together[: len(together) - width + 1]])
+    return distinct(np.concatenate(found))
+
+
+class MinHashLsh(Declaration):
+    """The type itself."""
+
+    name = LSH
+    data_types = frozenset({DataType.BINARY_VECTOR})
+    metrics = frozenset({Metric.MHJACCARD})
+    answers_alone = True
+    build_parameters = (
+        BITS,
+        BANDS,
+        FlagParameter("mh_lsh_code_in_mem"),
+        FlagParameter("with_raw_data"),
+        NumberParameter("mh_lsh_bloom_false_positive_prob", 0.001, 0.1),
+    )
+    search_parameters = (
+        RANKS_ALL,
+        IntegerParameter("refine_k", 1, INT32_MAX),
+        FlagParameter("mh_lsh_batch_search"),
+    )
+
+    def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
+        """How wide the numbers are; nothing else shapes the file."""
+        return ResolvedIndex(self.name, Metric.MHJACCARD, {BITS.name: number_bits(params, field)}, needs_file=True)
+
+    def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
+        """Sorts each place by itself; every thread has some of them."""
+        values = np.ascontiguousarray(vectors, np.uint8)
+        bits = int(resolved.params[BITS.name])
+        by_place = numbers_of(values, bits).T
+        numbers, rows = np.empty(by_place.shape, by_place.dtype), np.empty(by_place.shape, np.int32)
+
+        def sort(places: range) -> None:
+            for place in places:
+                column = by_place[place]
+                rows[place] = stable_order(column if bits > 8 else column.astype(np.uint16))
+                numbers[place] = column[rows[place]]
+
+        run_in_threads([partial(sort, range(first, len(by_place), threads)) for first in range(threads)])
+        trailer = Trailer(self.name, Metric.MHJACCARD, len(values), 8 * values.shape[1], {BITS.name: bits})
+        return write_arrays({"numbers": numbers, "rows": rows}, trailer)
+
+    def load(self, data: memoryview) -> VectorIndex:
+        """Maps the file."""
+        return SignatureIndex(data)

@@ -1,0 +1,427 @@
+"""SPARSE_INVERTED_INDEX: for each dimension its postings, the rows that have it and their weights, in a file.
+
+The file is arrays (`file.write_arrays`): `dimensions` uint32 (d,), distinct and ascending; the i-th owns the postings
+[starts[i], starts[i + 1]) of `rows` int32 and `weights` float32, and the blocks from blocks[i] on of `block_maxima`
+float32. A dimension that many of the rows have is *dense*, number `dense` int32 (d,) or else -1: it also has `codes`
+uint8 (dense, n), `steps` float32 (dense,) and `splits` int32 (dense, windows + 1), as `compiled.postings` says. All of
+it is mapped, nothing is copied. Of texts, which BM25 scores, `weights` are what each posting adds at the mean length of
+the column's own texts, and there are `counts` float32 beside them, and `lengths` float32 (n,) of the rows.
+
+A search finds the same rows with the same scores as a plain product, whichever `inverted_index_algo` was chosen:
+TAAT_NAIVE adds everything up, all others leave out what cannot be among the best. Two parameters trade
+results for time, as in Milvus: `drop_ratio_search` lets the smallest weights of a query have no part in choosing
+candidates (which are then scored with all of them), and `dim_max_score_ratio` below 1 understates what a dimension can
+add. `drop_ratio_build` is checked and has no effect.
+
+Where few rows pass a mask they are looked up in the postings, one dimension after the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from elanus.base.chunked_numpy import repeated
+from elanus.base.errors import check
+from elanus.index.columns.sparse import Dimensions, SparseVectors, query_terms
+from elanus.index.columns.whole_query_scan import ScoredVectors
+from elanus.index.compiled.postings import BLOCK, CODE_MAX, WINDOW, PostingLists, PostingsWanted, Terms, best_rows
+from elanus.index.contract import BestRows, Bools, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.declaration import Declaration
+from elanus.index.exact_index import CompleteIndex
+from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
+from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, SATURATION_DEFAULTS, B, Saturation, ScoredTexts
+from elanus.index.parameters import ChoiceParameter, NumberParameter, Setting
+from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType, Metric
+
+ALGORITHMS: Final = (
+    "DAAT_MAXSCORE",
+    "DAAT_WAND",
+    "TAAT_NAIVE",
+    "SINDI",
+    "BLOCK_MAX_WAND",
+    "BLOCK_MAX_MAXSCORE",
+)
+CANDIDATES_FACTOR: Final = 10
+"""Rows chosen for each one wanted where part of the query has no say in it."""
+
+DENSE_SHARE: Final = 1 / 12
+"""Share of the rows from which a dimension is dense: its codes take at most 1.5 times the bytes of its postings."""
+
+CALL_US: Final = 60.0
+WINDOW_TERM_NS: Final = 4.0
+POSTING_NS: Final = 1.5
+CODE_NS: Final = 0.12
+LOOKED_UP_NS: Final = 60.0
+PLAIN_FACTOR: Final = 8
+"""Cost of one query; for each row of the column and 1000 terms; for each posting of its terms, or for each row of the
+column where a term is dense; for each row and term where rows are looked up; how much more it is by the twin."""
+
+
+class TermLists(NamedTuple):
+    """The lists of those terms of a query that the column has, dimensions ascending."""
+
+    starts: Rows
+    stops: Rows
+    blocks: Rows
+    dense: Rows
+    steps: np.ndarray
+    weights: np.ndarray
+
+    def cost_ns(self, row_count: int) -> float:
+        """What going through them costs."""
+        sparse = self.dense < 0
+        postings = float((self.stops - self.starts) @ sparse) * POSTING_NS
+        codes = (len(sparse) - np.count_nonzero(sparse)) * row_count * CODE_NS
+        return postings + codes + row_count * len(self.weights) * WINDOW_TERM_NS / 1000
+
+    def only(self, chosen: np.ndarray) -> TermLists:
+        """Those of some terms."""
+        return TermLists(*(column[chosen] for column in self))
+
+
+class Scoring(NamedTuple):
+    """What the parameters of a search say, read once for all indexes that are asked. Of texts `saturation` says how
+    counts are scored, by the parameters `shape` (`K1` and `B`) and by `mean_length`. `dropped_share` of the terms, the
+    lightest, choose no candidates; `ratio` scales what a term can add. Only scores above `floor` and up to `ceiling`
+    count."""
+
+    saturation: Saturation
+    shape: tuple[object, object]
+    mean_length: float
+    dropped_share: float
+    ratio: float
+    floor: float
+    ceiling: float
+
+    @classmethod
+    def of(cls, params: SearchParams, metric: Metric) -> Scoring:
+        """By validated parameters."""
+        floor, ceiling = (float(np.float32(_number(params, name, end))) for name, end in _RANGE)
+        return cls(
+            saturation=Saturation.of(params) if metric is Metric.BM25 else _UNSATURATED,
+            shape=(params.get(K1), params.get(B)),
+            mean_length=_number(params, MEAN_LENGTH, 1.0),
+            dropped_share=_number(params, "drop_ratio_search", 0.0),
+            ratio=min(1.0, _number(params, "dim_max_score_ratio", 1.0)),
+            floor=floor,
+            ceiling=ceiling,
+        )
+
+
+class HiddenTexts(NamedTuple):
+    """Texts that searches did not see when they were last counted: all that `keep` does not keep. How many they are,
+    how many tokens they have in all, and how many of them hold each of the index's dimensions."""
+
+    keep: np.ndarray
+    row_count: int
+    token_count: int
+    holder_counts: np.ndarray
+
+
+class PostingsIndex(CompleteIndex):
+    """A mapped file of postings. `hidden` belongs to `term_statistics`, which puts another value in its place."""
+
+    def __init__(self, data: memoryview) -> None:
+        trailer = read_trailer(data)
+        self.index_type = trailer.index_type
+        self.metric = trailer.metric
+        self.row_count = trailer.row_count
+        self.dimension = trailer.dimension
+        self.size_bytes = len(data)
+        self._prunes = trailer.params["inverted_index_algo"] != "TAAT_NAIVE"
+        self._is_negative = bool(trailer.params["is_negative"])
+        self._dimensions, self._starts, self._blocks, rows, weights, maxima, self._dense, steps, codes, splits = (
+            read_array(data, trailer, name) for name in _SECTIONS
+        )
+        self._steps = np.append(steps, np.float32(0))  # the last for what is not dense, whose number is -1
+        counts, lengths = _NONE, _NONE
+        if self.metric is Metric.BM25:
+            counts, lengths = (read_array(data, trailer, name) for name in _TEXT_SECTIONS)
+            self._shape = (trailer.params[K1], trailer.params[B])
+            self._mean_length = float(trailer.params[MEAN_LENGTH])
+        self._lists = PostingLists(rows, weights, maxima, codes, splits, counts, lengths, trailer.row_count)
+
+        self._last: tuple[bytes, TermLists] | None = None
+        self.hidden = HiddenTexts(np.ones(self.row_count, np.bool_), 0, 0, np.zeros(self.term_count, np.int32))
+
+    @property
+    def term_count(self) -> int:
+        """Dimensions that some row has."""
+        return len(self._dimensions)
+
+    @property
+    def mean_entries(self) -> float:
+        """Dimensions of a row."""
+        return len(self._lists.rows) / max(1, self.row_count)
+
+    @property
+    def lengths(self) -> Floats:
+        """Of texts how many tokens each row has."""
+        return self._lists.lengths
+
+    @cached_property
+    def token_count(self) -> int:
+        """How long all texts are together."""
+        return int(self._lists.lengths.sum(dtype=np.float64))
+
+    def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
+        """For each dimension its place among all there are, -1 where no row has it, and how many rows do."""
+        at, is_known = self._places_of(dimensions)
+        counts = self._starts.take(at + 1, mode="clip") - self._starts[at]
+        if is_known.all():
+            return at, counts
+        return np.where(is_known, at, -1), np.where(is_known, counts, 0)
+
+    def _places_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
+        """For each dimension its place among all there are, or the next one's, and whether some row has it."""
+        at = self._dimensions.searchsorted(dimensions)
+        if not self.term_count:
+            return at, np.zeros(len(at), np.bool_)
+        return at, self._dimensions.take(at, mode="clip") == dimensions
+
+    def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
+        """See the contract and `CompleteIndex`; `queries` are packed as `sparse` says."""
+        scoring = Scoring.of(params, self.metric)
+        found = [best_of(*self.best(self._terms(one), k, mask, scoring), k, self.metric) for one in queries]
+        if len(found) == 1:
+            return found[0]
+        found.append(empty_answer(0, k, self.metric))
+        return BestRows(*(np.concatenate(column) for column in zip(*found, strict=True)))
+
+    def cost_us(self, k: int, params: SearchParams) -> float:
+        """Of a query of ten terms of mean length; `queries_cost_us` knows better."""
+        kept = 1 - _number(params, "drop_ratio_search", 0.0)
+        return CALL_US + kept * 10 * len(self._lists.rows) / max(1, len(self._dimensions)) * POSTING_NS / 1000
+
+    def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
+        """See `CompleteIndex`."""
+        return sum((CALL_US + self.lists_cost_us(self._terms(packed), mask) for packed in queries), 0.0)
+
+    def lists_cost_us(self, lists: TermLists, mask: RowMask | None) -> float:
+        """Estimated microseconds on one core of what `best` reads."""
+        compiled_us = min(lists.cost_ns(self.row_count), self._rows_ns(lists, mask)) / 1000
+        return compiled_us if best_rows.is_ready else PLAIN_FACTOR * compiled_us
+
+    def _rows_ns(self, lists: TermLists, mask: RowMask | None) -> float:
+        return float("inf") if mask is None else mask.count * len(lists.weights) * LOOKED_UP_NS
+
+    def _terms(self, packed: np.ndarray) -> TermLists:
+        """What was asked last is remembered, as a search is weighed before it is run."""
+        key = packed.tobytes()
+        last = self._last
+        if last is None or last[0] != key:
+            last = self._last = (key, self.lists(*query_terms(packed)))
+        return last[1]
+
+    def lists(self, dimensions: Dimensions, weights: Floats) -> TermLists:
+        """Those of a query's terms, whose dimensions ascend."""
+        at, is_known = self._places_of(dimensions)
+        if not is_known.all():
+            at, weights = at[is_known], weights[is_known]
+        asked, dense = weights.astype(np.float64), self._dense[at].astype(np.int64)
+        return TermLists(
+            self._starts[at], self._starts[at + 1], self._blocks[at], dense, self._steps[dense] * asked, asked
+        )
+
+    def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: Scoring) -> tuple[Floats, Rows]:
+        """The scores and rows of the k best kept rows, fewer where there are no more; in no order."""
+        if not len(lists.weights) or (mask is not None and not mask.count):
+            return np.empty(0, np.float32), np.empty(0, np.int64)
+        dropped = int(scoring.dropped_share * len(lists.weights))
+        heavy = lists.only(_heaviest(lists.weights, dropped)) if dropped else lists
+        if len(heavy.weights) < len(lists.weights):
+            wanted = PostingsWanted(min(CANDIDATES_FACTOR * k, self.row_count), -np.inf, np.inf, _kept(mask))
+            return self._best_among(lists, np.sort(self._raced(heavy, wanted, scoring)[1]), k, scoring)
+        if mask is not None and self._rows_ns(lists, mask) < lists.cost_ns(self.row_count):
+            return self._best_among(lists, mask.rows, k, scoring)
+        wanted = PostingsWanted(min(k, self.row_count), scoring.floor, scoring.ceiling, _kept(mask))
+        return self._raced(lists, wanted, scoring)
+
+    def _raced(self, lists: TermLists, wanted: PostingsWanted, scoring: Scoring) -> tuple[Floats, Rows]:
+        """By the kernel, with bounds of what each term can add.
+
+        A text counts for more where the others are longer, by no more than the ratio of the mean lengths."""
+        bounds, prunes = lists, self._prunes
+        if self.metric is Metric.BM25:
+            prunes = prunes and scoring.shape == self._shape
+            growth = scoring.mean_length / self._mean_length
+            if growth > 1:
+                bounds = lists._replace(steps=lists.steps * growth, weights=lists.weights * growth)
+        terms = Terms(*bounds, lists.weights, *scoring.saturation, ratio=scoring.ratio, prunes=prunes)
+        has_negative = self._is_negative or (lists.weights < 0).any()
+        scores, rows = (best_rows.twin if has_negative else best_rows.soon)(self._lists, terms, wanted)
+        return scores, rows.astype(np.int64)
+
+    def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: Scoring) -> tuple[Floats, Rows]:
+        """The best of these rows, which ascend, by all terms."""
+        lists, sums, touched = self._lists, np.zeros(len(rows)), np.zeros(len(rows), np.bool_)
+        for start, stop, weight in zip(query.starts, query.stops, query.weights, strict=True):
+            own = lists.rows[start:stop]
+            at = np.minimum(np.searchsorted(own, rows), len(own) - 1)
+            met = np.flatnonzero(own[at] == rows)
+            places = start + at[met]
+            if self.metric is Metric.BM25:
+                sums[met] += scoring.saturation.added(lists.counts[places], lists.lengths[rows[met]]) * weight
+            else:
+                sums[met] += lists.weights[places] * weight
+            touched[met] = True
+        scores = sums.astype(np.float32)
+        chosen = np.flatnonzero(touched & (scores > scoring.floor) & (scores <= scoring.ceiling))
+        if len(chosen) <= k:
+            return scores[chosen], rows[chosen]
+        best = best_of(scores[chosen], rows[chosen], k, self.metric)
+        return best.scores[0], best.rows[0]
+
+
+def as_scored(vectors: ScoredVectors, metric: Metric, params: SearchParams) -> ScoredVectors:
+    """The column as a search by that metric has it scored."""
+    return (
+        ScoredTexts(vectors, Saturation.of(params))
+        if isinstance(vectors, SparseVectors) and metric is Metric.BM25
+        else vectors
+    )
+
+
+_SECTIONS: Final = (
+    *("dimensions", "starts", "blocks", "rows", "weights", "block_maxima"),
+    *("dense", "steps", "codes", "splits"),
+)
+_TEXT_SECTIONS: Final = ("counts", "lengths")
+_UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
+_NONE: Final = np.empty(0, np.float32)
+_NONE.flags.writeable = False  # as sections are: a kernel is compiled for either kind
+_ALL_KEPT: Final = np.empty(0, np.uint8)
+_ALL_KEPT.flags.writeable = False
+_RANGE: Final = (("radius", -np.inf), ("range_filter", np.inf))
+
+
+def _number(params: SearchParams, name: str, default: float) -> float:
+    value = params.get(name, default)
+    check(isinstance(value, float), f"{name} was not validated")
+    return float(value)  # type: ignore[arg-type]
+
+
+def _kept(mask: RowMask | None) -> np.ndarray:
+    if mask is None:
+        return _ALL_KEPT
+    kept = mask.keep.view(np.uint8)
+    kept.flags.writeable = False
+    return kept
+
+
+def _heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
+    """Which weights stay when so many of them, the smallest, leave; equal weights stay together."""
+    sizes = np.abs(weights)
+    return np.asarray(sizes >= np.partition(sizes, dropped)[dropped])
+
+
+def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str, np.ndarray]:
+    """The sections of a column's file; `saturation` is that of texts."""
+    entries = column.read_entries()
+    rows = repeated(np.arange(len(column), dtype=np.int32), np.diff(entries.offsets))
+    order = np.argsort(entries.dimensions, kind="stable")
+    ordered = entries.dimensions[order]
+    first = np.flatnonzero(np.concatenate((np.ones(1, np.bool_), ordered[1:] != ordered[:-1])) if len(ordered) else [])
+    starts = np.append(first, len(ordered)).astype(np.int64)
+    block_counts = -(-np.diff(starts) // BLOCK)
+    blocks = np.concatenate((np.zeros(1, np.int64), np.cumsum(block_counts)))
+    within = np.arange(blocks[-1]) - repeated(blocks[:-1], block_counts)
+    weights = counts = entries.weights[order]
+    if saturation is not None:
+        weights = saturation.added(counts, column.lengths[rows[order]]).astype(np.float32)
+    maxima = (
+        np.maximum.reduceat(weights, repeated(starts[:-1], block_counts) + within * BLOCK) if len(weights) else weights
+    )
+    rows = rows[order]
+    sections = (ordered[first], starts, blocks, rows, weights, maxima, *_dense(starts, rows, weights, len(column)))
+    found = dict(zip(_SECTIONS, sections, strict=True))
+    return found if saturation is None else found | dict(zip(_TEXT_SECTIONS, (counts, column.lengths), strict=True))
+
+
+def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> tuple[np.ndarray, ...]:
+    """The sections of dense dimensions; there are none where weights may be negative."""
+    counts = np.diff(starts)
+    is_dense = counts >= max(1.0, DENSE_SHARE * row_count)
+    if len(weights) and weights.min() < 0:
+        is_dense[:] = False
+    chosen = np.flatnonzero(is_dense)
+    numbers = np.where(is_dense, np.cumsum(is_dense) - 1, -1).astype(np.int32)
+    steps = np.empty(len(chosen), np.float32)
+    codes = np.zeros((len(chosen), row_count), np.uint8)
+    windows = np.arange(0, row_count + WINDOW, WINDOW)
+    splits = np.empty((len(chosen), len(windows)), np.int32)
+    for place, one in enumerate(chosen):
+        own, its = rows[starts[one] : starts[one + 1]], weights[starts[one] : starts[one + 1]]
+        steps[place] = np.nextafter(its.max() / np.float32(CODE_MAX), np.float32(np.inf))
+        codes[place, own] = np.clip(np.ceil(its / steps[place]), 1, CODE_MAX)
+        splits[place] = np.searchsorted(own, windows)
+    return numbers, steps, codes, splits
+
+
+class SparseInverted(Declaration):
+    """The type itself."""
+
+    name = "SPARSE_INVERTED_INDEX"
+    data_types = frozenset({DataType.SPARSE_FLOAT_VECTOR})
+    metrics = frozenset({Metric.IP, Metric.BM25})
+    file_version = 2
+    answers_alone = True
+    build_parameters = (
+        ChoiceParameter(
+            "inverted_index_algo",
+            ALGORITHMS,
+            ALGORITHMS[0],
+            f"sparse inverted index algo {{}} not found or not supported, supported: [{' '.join(ALGORITHMS)}]",
+        ),
+        NumberParameter("drop_ratio_build", 0.0, 1.0, is_open=True),
+        NumberParameter(K1, 0.0, 3.0),
+        NumberParameter(B, 0.0, 1.0),
+    )
+    search_parameters = (
+        NumberParameter("drop_ratio_search", 0.0, 1.0, is_open=True),
+        NumberParameter("dim_max_score_ratio", 0.5, 1.3),
+    )
+    algorithm: str | None = None
+    """The one that the type's name stands for."""
+
+    def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
+        """The algorithm, and how texts are scored; nothing else shapes the file."""
+        return self.resolve_for(Metric(params["metric_type"]), params)
+
+    def resolve_for(self, metric: Metric, params: Mapping[str, str]) -> ResolvedIndex:
+        """The same for a metric that is known."""
+        given = self.built(params)
+        built: dict[str, Setting] = {"inverted_index_algo": self.algorithm or given["inverted_index_algo"]}
+        if metric is Metric.BM25:
+            built |= {name: given.get(name, default) for name, default in SATURATION_DEFAULTS.items()}
+        return ResolvedIndex(self.name, metric, built, needs_file=True)
+
+    def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
+        """All postings, sorted on one core: about a second for ten million entries."""
+        column, params = SparseVectors(vectors), dict(resolved.params)
+        saturation = None
+        if resolved.metric is Metric.BM25:
+            params[MEAN_LENGTH] = max(1.0, float(column.lengths.mean(dtype=np.float64))) if len(column) else 1.0
+            saturation = Saturation.of(params)
+        sections = _postings(column, saturation)
+        params["is_negative"] = bool((sections["weights"] < 0).any())
+        dimension = int(sections["dimensions"][-1]) + 1 if len(sections["dimensions"]) else 0
+        trailer = Trailer(self.name, resolved.metric or Metric.IP, len(column), dimension, params)
+        return write_arrays(sections, trailer)
+
+    def load(self, data: memoryview) -> VectorIndex:
+        """Maps the file."""
+        return PostingsIndex(data)
+
+
+class SparseWand(SparseInverted):
+    """SPARSE_WAND: an older name of the same, with WAND."""
+
+    name = "SPARSE_WAND"
+    algorithm = "DAAT_WAND"

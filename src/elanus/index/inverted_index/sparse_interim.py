@@ -1,0 +1,93 @@
+"""The interim index of a sparse column: postings of its first rows, the *head*; those added since, the *tail*, are
+looked through. As `index.interim` is for dense vectors. Answers are exact, as with postings of all rows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+
+from elanus.base.errors import check
+from elanus.index.columns.sparse import SparseVectors
+from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
+from elanus.index.contract import BestRows, ResolvedIndex, RowMask, SearchParams
+from elanus.index.exact_index import CompleteIndex
+from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
+from elanus.index.scan.brute_force import best_of, empty_answer
+from elanus.model.types import Metric
+
+TAIL_SHARE_MIN: Final = 0.5
+SCAN_US_MIN: Final = 1000.0
+"""A head is built where the tail is that share of it, and takes that long to be looked through."""
+
+
+def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex:
+    """Postings of these rows in memory. `params`: of texts, how searches score them."""
+    kind = SparseInverted()
+    given = {name: str(params[name]) for name in (one.name for one in kind.build_parameters) if name in params}
+    resolved: ResolvedIndex = kind.resolve_for(metric, given)
+    return PostingsIndex(memoryview(b"".join(kind.build(resolved, vectors.values, 1))))
+
+
+def is_worth_postings(vectors: SparseVectors, head: PostingsIndex | None, metric: Metric) -> bool:
+    """Whether postings of all these rows should replace those there are."""
+    known = 0 if head is None or head.metric is not metric else head.row_count
+    tail = len(vectors) - known
+    if tail < max(1, TAIL_SHARE_MIN * known):
+        return False
+    return vectors.cost_us(np.empty(1)) * tail / len(vectors) >= SCAN_US_MIN
+
+
+class SparseInterim(CompleteIndex):
+    """See the module's head."""
+
+    index_type = "INTERIM"
+
+    def __init__(self, head: PostingsIndex, vectors: SparseVectors) -> None:
+        check(head.row_count <= len(vectors), "the head is of more rows than there are")
+        self.head = head
+        self.vectors = vectors
+        self.metric = head.metric
+        self.row_count = len(vectors)
+        self.dimension = head.dimension
+        self.size_bytes = head.size_bytes
+
+    @cached_property
+    def tail(self) -> SparseVectors:
+        """The rows that the head does not have."""
+        return SparseVectors(self.vectors.values[self.head.row_count :])
+
+    def parts_of(self, mask: RowMask | None) -> tuple[RowMask | None, RowMask | None]:
+        """The mask's part for the head, and that for the tail."""
+        if mask is None:
+            return None, None
+        count = self.head.row_count
+        return RowMask.of(mask.keep[:count]), RowMask.of(mask.keep[count:])
+
+    def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
+        """See the contract and `CompleteIndex`."""
+        early, late = self.parts_of(mask)
+        first = self.head.search(queries, k, early, params)
+        if not len(self.tail):
+            return first
+        second = search_scored(as_scored(self.tail, self.metric, params), queries, k, self.metric, late, params)
+        answer = empty_answer(len(queries), k, self.metric)
+        for place in range(len(queries)):
+            added = np.where(second.rows[place] < 0, -1, second.rows[place] + self.head.row_count)
+            rows = np.concatenate((first.rows[place], added))
+            scores = np.concatenate((first.scores[place], second.scores[place]))
+            order = np.argsort(rows)
+            order = order[rows[order] >= 0]
+            best = best_of(scores[order], rows[order], k, self.metric)
+            answer.scores[place], answer.rows[place] = best.scores[0], best.rows[0]
+        return answer
+
+    def cost_us(self, k: int, params: SearchParams) -> float:
+        """Of a usual query; `queries_cost_us` knows better."""
+        return self.head.cost_us(k, params) + scored_cost_us(self.tail, np.empty(1))
+
+    def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
+        """See `CompleteIndex`; a mask for the head alone is not made for it."""
+        return self.head.queries_cost_us(queries, None) + scored_cost_us(self.tail, queries)

@@ -1,0 +1,83 @@
+"""How many texts hold a term, and how long texts are: of the rows that a search may see, exactly.
+
+BM25 weighs terms by this. Over postings it is the length of a list, less the hidden rows in it (deleted, or too young
+for the search). These are counted once, for all terms, and then only where a search sees other rows than the one
+before: a delete costs the terms of the rows that it hides. Without postings the column is looked through.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+
+from elanus.base.array_types import Ints32
+from elanus.index.columns.sparse import Dimensions, SparseVectors
+from elanus.index.contract import Bools, RowMask, Rows, VectorIndex
+from elanus.index.inverted_index.sparse_index import HiddenTexts, PostingsIndex
+from elanus.index.inverted_index.sparse_interim import SparseInterim
+from elanus.model.reads import TermStatistics
+
+ROW_US: Final = 0.0005
+ENTRY_US: Final = 0.05
+"""Comparing a row with what was seen before; counting one entry of a row that was not."""
+
+
+def statistics_cost_us(index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None) -> float:
+    """About what `term_statistics` takes."""
+    if isinstance(index, SparseInterim):
+        return index.tail.cost_us(np.empty(1)) + statistics_cost_us(index.head, texts, index.parts_of(mask)[0])
+    if not isinstance(index, PostingsIndex):
+        return texts.cost_us(np.empty(1))
+    hidden = index.hidden
+    if mask is None or hidden.keep is mask.keep:
+        return 0.0
+    moved = abs(index.row_count - mask.count - hidden.row_count)
+    return ROW_US * index.row_count + ENTRY_US * moved * index.mean_entries
+
+
+def term_statistics(
+    index: VectorIndex | None, texts: SparseVectors, terms: Dimensions, mask: RowMask | None
+) -> TermStatistics:
+    """Of the texts that the mask keeps; `terms` ascend. `index` holds the postings of the column, or of its first rows,
+    if there are any. On any thread."""
+    if isinstance(index, SparseInterim):
+        early, late = index.parts_of(mask)
+        head, tail = term_statistics(index.head, texts, terms, early), _by_scan(index.tail, terms, late)
+        counts = head.holder_counts + tail.holder_counts
+        return TermStatistics(head.row_count + tail.row_count, head.token_count + tail.token_count, counts)
+    if not isinstance(index, PostingsIndex):
+        return _by_scan(texts, terms, mask)
+    places, counts = index.holders(terms)
+    if mask is None:
+        return TermStatistics(index.row_count, index.token_count, counts)
+    hidden = index.hidden
+    if hidden.keep is not mask.keep:
+        hidden = index.hidden = _moved(index, texts, hidden, mask.keep)
+    found = places >= 0
+    counts[found] -= hidden.holder_counts[places[found]]
+    return TermStatistics(index.row_count - hidden.row_count, index.token_count - hidden.token_count, counts)
+
+
+def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> TermStatistics:
+    found, lengths, places = texts.holders(terms), texts.lengths, None
+    if mask is not None:
+        places, lengths = found.places[mask.keep[found.rows]], lengths[mask.keep]
+    holders = np.bincount(found.places if places is None else places, minlength=len(terms))
+    return TermStatistics(len(lengths), int(lengths.sum(dtype=np.float64)), holders)
+
+
+def _moved(index: PostingsIndex, texts: SparseVectors, hidden: HiddenTexts, keep: Bools) -> HiddenTexts:
+    """What is known of the hidden rows, brought to another set of them."""
+    changed = np.flatnonzero(hidden.keep != keep)
+    counts, tokens = hidden.holder_counts.copy(), hidden.token_count
+    for rows, sign in ((changed[~keep[changed]], 1), (changed[keep[changed]], -1)):
+        counts += sign * _holders_among(index, texts, rows)
+        tokens += sign * int(index.lengths[rows].sum(dtype=np.float64))
+    return HiddenTexts(keep, len(keep) - int(np.count_nonzero(keep)), tokens, counts)
+
+
+def _holders_among(index: PostingsIndex, texts: SparseVectors, rows: Rows) -> Ints32:
+    """How many of these rows hold each of the index's terms."""
+    places, _ = index.holders(texts.dimensions_of(rows))
+    return np.bincount(places, minlength=index.term_count).astype(np.int32)

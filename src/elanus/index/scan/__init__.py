@@ -1,0 +1,1 @@
+"""Exhaustive search, exact or on quantized vectors with refinement."""

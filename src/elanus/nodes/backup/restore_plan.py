@@ -1,0 +1,151 @@
+"""From collections of a moment to those that a restore is to make: other ids and channels, and files of their own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from itertools import count
+
+import msgspec
+
+from elanus.base.runtime.bounded_gather import side_by_side
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.backup_manifest import CollectionMoment
+from elanus.meta.records import Collection, LoadRecord
+from elanus.model.channel import ORIGIN, Position
+from elanus.model.segment import FileRef, Manifest, SegmentEntry
+from elanus.nodes.protocols.backup import RestoreDraft, RestorePlace
+from elanus.objects.checksums import map_verified, read_verified, write_file
+from elanus.objects.export_locations import Place
+from elanus.objects.store import Content, ObjectStore
+from elanus.segment.deletes import Deletes, decode_deletes
+from elanus.segment.formats.storage import SegmentPlace
+from elanus.segment.restore import Carrier, SourceShard, adopted
+
+Name = tuple[str, str]
+"""Of a collection: its database, and its own."""
+
+
+def renamed(one: CollectionMoment, new: Name) -> CollectionMoment:
+    """The collection by another name, perhaps in another database; then its aliases stay behind."""
+    database, name = new
+    if (one.database, one.collection.name) == new:
+        return one
+    schema = msgspec.structs.replace(one.collection.schema, name=name)
+    collection = msgspec.structs.replace(one.collection, name=name, schema=schema)
+    return msgspec.structs.replace(one, database=database, collection=collection, aliases=())
+
+
+def ids_of(one: CollectionMoment) -> int:
+    """How many ids a collection needs beside its own."""
+    segments = sum(len(manifest.segments) for manifest in one.manifests)
+    return len(one.collection.partitions) + len(one.collection.indexes) + segments
+
+
+class Moving:
+    """See the module's head."""
+
+    def __init__(self, doors: Doors, carrier: Carrier, draft: RestoreDraft, timestamp: int) -> None:
+        self._doors = doors
+        self._carrier = carrier
+        self._draft = draft
+        self._timestamp = timestamp
+        self._ids: Iterator[int] = count(draft.first_id)
+        self.moved_segments = 0
+
+    async def all(self, collections: Sequence[CollectionMoment]) -> tuple[CollectionMoment, ...]:
+        """Each at its place, with its files."""
+        return tuple(
+            [await self._moved(one, place) for one, place in zip(collections, self._draft.places, strict=True)]
+        )
+
+    async def _moved(self, one: CollectionMoment, place: RestorePlace) -> CollectionMoment:
+        old = one.collection
+        partition_ids = {partition.partition_id: next(self._ids) for partition in old.partitions}
+        index_ids = {index.index_id: next(self._ids) for index in old.indexes}
+        collection = msgspec.structs.replace(
+            old,
+            collection_id=place.collection_id,
+            vchannels=place.vchannels,
+            partitions=tuple(
+                msgspec.structs.replace(partition, partition_id=partition_ids[partition.partition_id])
+                for partition in old.partitions
+            ),
+            indexes=tuple(msgspec.structs.replace(index, index_id=index_ids[index.index_id]) for index in old.indexes),
+        )
+        for index in old.built_indexes:
+            index_ids.setdefault(index.index_id, index.index_id)
+        load = one.load
+        if load is not None and load.partition_ids is not None:
+            loaded = tuple(partition_ids[number] for number in load.partition_ids if number in partition_ids)
+            load = LoadRecord(collection_id=place.collection_id, partition_ids=loaded, field_ids=load.field_ids)
+        manifests = [
+            await self._shard(collection, vchannel, manifest, partition_ids, index_ids)
+            for vchannel, manifest in zip(place.vchannels, one.manifests, strict=True)
+        ]
+        return msgspec.structs.replace(one, collection=collection, manifests=tuple(manifests), load=load)
+
+    async def _shard(
+        self,
+        collection: Collection,
+        vchannel: str,
+        manifest: Manifest,
+        partition_ids: Mapping[int, int],
+        index_ids: Mapping[int, int],
+    ) -> Manifest:
+        """The shard's segments at their new place."""
+        origin = SourceShard(collection.schema.primary.field_id, self._timestamp, await self._deletes(manifest))
+        segments: dict[int, SegmentEntry] = {}
+
+        async def move(number: int, entry: SegmentEntry) -> None:
+            place = SegmentPlace(
+                collection.collection_id,
+                vchannel,
+                number,
+                partition_ids[entry.partition_id],
+                ORIGIN,
+                self._draft.token,
+            )
+            moved = await adopted(self._doors, self._carrier, entry, origin, place, index_ids)
+            self.moved_segments += 1
+            if moved is not None:
+                segments[number] = moved
+
+        numbered = [(next(self._ids), entry) for entry in manifest.segments]
+        await side_by_side(
+            [partial(move, number, entry) for number, entry in numbered if entry.partition_id in partition_ids]
+        )
+        return Manifest(
+            vchannel=vchannel,
+            collection_id=collection.collection_id,
+            version=0,
+            token="",
+            term=0,
+            segments=tuple(segments[number] for number in sorted(segments)),
+        )
+
+    async def _deletes(self, manifest: Manifest) -> list[tuple[Position, Deletes]]:
+        return [
+            (file.through, decode_deletes(await self._carrier.read(file.file), file.file.key))
+            for file in manifest.deletes
+        ]
+
+
+class Copying:
+    """Copies files of a place to a store; implements `adoption.Carrier`."""
+
+    def __init__(self, doors: Doors, source: Place, objects: ObjectStore) -> None:
+        self._doors = doors
+        self._source = source
+        self._objects = objects
+
+    async def read(self, file: FileRef) -> bytes:
+        return await read_verified(self._doors, self._source.objects, self._source.at(file))
+
+    async def write(self, key: str, data: Content) -> FileRef:
+        return await write_file(self._doors, self._objects, key, data)
+
+    async def copy(self, file: FileRef, key: str) -> FileRef:
+        data = await map_verified(self._doors, self._source.objects, self._source.at(file))
+        await self._objects.put(key, data)
+        return msgspec.structs.replace(file, key=key)

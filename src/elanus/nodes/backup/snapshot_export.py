@@ -1,0 +1,101 @@
+"""Snapshots that leave a store, and come to another: as backups of one collection (`meta.moments`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from elanus.base.errors import Action, ElanusError
+from elanus.base.limits import MIB
+from elanus.base.runtime.bounded_gather import side_by_side
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.backup_manifest import BACKUP_ENDING, BACKUPS_PREFIX, Moment, decode_moment, encode_moment
+from elanus.model.errors import BadParameterError
+from elanus.model.segment import FileRef
+from elanus.objects.checksums import map_verified
+from elanus.objects.export_locations import Place
+from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, is_key
+
+LARGE_BYTES: Final = 64 * MIB
+"""Of larger files one at a time is on its way: a remote store has them in memory."""
+DESCRIPTION_BYTES_MAX: Final = 64 * MIB
+
+
+def for_others(moment: Moment) -> Moment:
+    """The moment without what is not its collection's: users, roles and other databases."""
+    (one,) = moment.collections
+    databases = tuple(database for database in moment.databases if database.name == one.database)
+    return msgspec.structs.replace(moment, access=None, databases=databases)
+
+
+def split_address(file: str) -> tuple[str, str]:
+    """The place and the key of an object that describes a backup. BadParameterError."""
+    address, anchor, name = file.rpartition(f"/{BACKUPS_PREFIX}")
+    if not anchor or not name.endswith(BACKUP_ENDING) or not is_key(name):
+        raise BadParameterError(
+            f"{file!r} describes no snapshot that Elanus has exported: it ends with "
+            f"/{BACKUPS_PREFIX}NAME{BACKUP_ENDING}, as the export said"
+        )
+    return address, BACKUPS_PREFIX + name
+
+
+class Export:
+    """Copies the files of a moment to a place, and then what describes them. What is there already stays."""
+
+    def __init__(self, doors: Doors, objects: ObjectStore, place: Place) -> None:
+        self._doors = doors
+        self._objects = objects
+        self._place = place
+        self._large = asyncio.Lock()
+
+    async def copy(self, moment: Moment, key: str, copied: Callable[[], None]) -> None:
+        """All of it; `copied` is told of each file. BadParameterError where other files have the names."""
+        try:
+            await side_by_side([partial(self._bring, file, copied) for file in moment.files.values()])
+            await self._place.objects.put(self._place.folder + key, encode_moment(moment))
+        except ObjectExistsError as error:
+            raise BadParameterError(f"{error.message}: export to a place that holds nothing else") from error
+
+    async def _bring(self, file: FileRef, copied: Callable[[], None]) -> None:
+        target = self._place.at(file)
+        async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
+            there = await self._place.objects.stat(target.key)
+            if there is None or there.size_bytes != file.size_bytes:
+                data = await map_verified(self._doors, self._objects, file)
+                await self._place.objects.put(target.key, data)
+        copied()
+
+
+@contextmanager
+def blaming(file: str) -> Iterator[None]:
+    """Within it, whatever is wrong with files from elsewhere is the fault of who named them, never of this store."""
+    try:
+        yield
+    except ElanusError as error:
+        if error.action is not Action.CORRUPTED and not isinstance(error, ObjectNotFoundError):
+            raise
+        raise BadParameterError(f"{file}: {error.message}") from error
+    except Exception as error:  # Whoever wrote it may have written anything.
+        raise BadParameterError(f"{file} does not fit together: {error!r}") from error
+
+
+async def read_description(place: Place, key: str) -> Moment:
+    """What an export, or a backup, of one collection holds. BadParameterError."""
+    key = place.folder + key
+    with blaming(key):
+        found = await place.objects.stat(key)
+        if found is not None and found.size_bytes > DESCRIPTION_BYTES_MAX:
+            raise BadParameterError(f"{key} has {found.size_bytes} bytes; {DESCRIPTION_BYTES_MAX} are read")
+        moment = decode_moment(await place.objects.get(key), key)
+    if len(moment.collections) != 1:
+        raise BadParameterError(
+            f"{key} holds {len(moment.collections)} collections: `elanus restore` brings those back"
+        )
+    if not all(map(is_key, moment.files)):
+        raise BadParameterError(f"{key} names files that there cannot be")
+    return moment

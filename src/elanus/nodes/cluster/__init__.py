@@ -1,0 +1,1 @@
+"""Cluster membership, the client of the active coordinator, and term fencing."""

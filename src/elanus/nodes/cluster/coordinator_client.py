@@ -1,0 +1,113 @@
+"""A client of whichever coordinator is active.
+
+The election record holds its address, which is kept until a call fails. Then the record is read again, and the call is
+repeated for a limited time, if that is safe:
+
+1. After an `UnavailableError` nothing was done, because a standby was asked or the process is gone. Every call may be
+   repeated.
+2. After a lost reply, or when the coordinator was replaced during the call, it may have been done, or the successor may
+   still do it. Only calls that `nodes.traits` allows to repeat are repeated; for others the outcome is unknown.
+
+A coordinator that is the only one there can be is called directly. It may give its lead up and take it again, which
+takes a moment: `sole_coordinator` lets calls wait for that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, cast
+
+from elanus.base.errors import FencedError, OutcomeUnknownError, ReplyLostError, UnavailableError
+from elanus.base.runtime.interfaces import Clock
+from elanus.meta.catalog import fetch
+from elanus.meta.records import ELECTION, Election
+from elanus.meta.store import MetaStore
+from elanus.nodes.protocols.call_traits import Traits
+from elanus.nodes.protocols.codec import methods
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.protocols.transport import Transport
+
+PATIENCE_S: Final = 5.0
+"""Nor are calls repeated for longer whose callers can go on with what they know."""
+PAUSE_S: Final = 0.1
+
+
+class NotLeadingError(UnavailableError):
+    """Asked was a coordinator that is not the active one, or no longer. Nothing was done."""
+
+
+class _Finder:
+    """Implements `contracts.Coordinator`, call by call."""
+
+    def __init__(self, clock: Clock, meta: MetaStore, transport: Transport, patience_s: float) -> None:
+        self._clock = clock
+        self._meta = meta
+        self._transport = transport
+        self._patience_s = patience_s
+        self._found: Coordinator | None = None
+        for name, method in methods(Coordinator).items():
+            setattr(self, name, self._call(name, method.traits))
+
+    def _call(self, name: str, traits: Traits) -> Callable[..., Awaitable[Any]]:
+        async def call(*positional: Any, **named: Any) -> Any:
+            patience_s = min(PATIENCE_S, self._patience_s) if traits.has_substitute else self._patience_s
+            end_s = self._clock.monotonic_s() + patience_s
+            while True:
+                found = self._found
+                try:
+                    if found is None:
+                        found = self._found = await self._find()
+                    return await getattr(found, name)(*positional, **named)
+                except UnavailableError:
+                    if self._clock.monotonic_s() >= end_s:
+                        raise
+                except (ReplyLostError, FencedError) as error:
+                    if not traits.is_repeatable or self._clock.monotonic_s() >= end_s:
+                        raise OutcomeUnknownError(f"{name}: {error.message}") from error
+                if self._found is found:
+                    self._found = None
+                await self._clock.sleep(PAUSE_S)
+
+        return call
+
+    async def _find(self) -> Coordinator:
+        stored = await fetch(self._meta, Election, ELECTION)
+        if stored is None or not stored.record.address:
+            raise UnavailableError("no coordinator is active now")
+        return self._transport.connect(stored.record.address, Coordinator)
+
+
+def active_coordinator(
+    clock: Clock, meta: MetaStore, transport: Transport, patience_s: float = PATIENCE_S
+) -> Coordinator:
+    """A client that always finds the active coordinator. See the module's head."""
+    return cast("Coordinator", _Finder(clock, meta, transport, patience_s))
+
+
+class _Sole:
+    """Implements `contracts.Coordinator`, each call when it is first made."""
+
+    def __init__(self, clock: Clock, coordinator: Coordinator) -> None:
+        self._clock = clock
+        self._coordinator = coordinator
+
+    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+        clock, ask = self._clock, getattr(self._coordinator, name)
+
+        async def call(*positional: Any, **named: Any) -> Any:
+            end_s = clock.monotonic_s() + PATIENCE_S
+            while True:
+                try:
+                    return await ask(*positional, **named)
+                except NotLeadingError:
+                    if clock.monotonic_s() >= end_s:
+                        raise
+                await clock.sleep(PAUSE_S)
+
+        setattr(self, name, call)
+        return call
+
+
+def sole_coordinator(clock: Clock, coordinator: Coordinator) -> Coordinator:
+    """The only coordinator there can be, for its callers. See the module's head."""
+    return cast("Coordinator", _Sole(clock, coordinator))

@@ -1,0 +1,1 @@
+"""The coordinator's request handlers, one module per kind of object."""

@@ -1,0 +1,64 @@
+"""The coordinator's calls about backups and restores."""
+
+from __future__ import annotations
+
+import msgspec
+
+from elanus.meta.backup_manifest import encode_moment
+from elanus.meta.catalog import replace
+from elanus.meta.records import RestoreState
+from elanus.nodes.coordinator.api.decorators import uninterrupted
+from elanus.nodes.coordinator.api.rbac import AccessControl
+from elanus.nodes.coordinator.backup import capture, restores
+from elanus.nodes.coordinator.metadata.ddl_intents import RestoreCollections
+from elanus.nodes.protocols.backup import KeptMoment, Restoration, RestoreDraft, RestoreRequest
+from elanus.objects import paths
+from elanus.objects.checksums import write_file
+
+
+class BackupCalls(AccessControl):
+    """See the module's head."""
+
+    # --- backups ----------------------------------------------------------------------------------------------------
+    async def take_moment(self) -> KeptMoment:
+        await capture.flush_before(self.leader, capture.collections_of(self.leader))
+        async with self.defining():
+            return await capture.take(self.leader, capture.collections_of(self.leader))
+
+    async def keep_moment(self, moment_id: int) -> None:
+        await self.leader.keeping.renew_moment(moment_id)
+
+    async def end_moment(self, moment_id: int) -> None:
+        await self.leader.keeping.end_moment(moment_id)
+
+    # --- restores ---------------------------------------------------------------------------------------------------
+    async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
+        async with self.defining():
+            return await restores.draft(self.leader, request)
+
+    async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
+        return await self.leader.keeping.renew_restore(restore_id)
+
+    async def end_restore(self, restore_id: int) -> None:
+        await self.leader.keeping.end_restore(restore_id)
+
+    @uninterrupted
+    async def finish_restore(self, request: Restoration) -> None:
+        leader = self.leader
+        await restores.check_files(leader, request.moment)
+        async with self.defining():
+            stored = await leader.keeping.restore(request.restore_id)
+            record = stored.record
+            if record.state is RestoreState.DONE:
+                return
+            moment = await restores.completed(leader, record, request.moment)
+            access = await restores.with_access(leader, request.moment)
+            key = paths.restoration(record.restore_id, record.token)
+            file = await write_file(leader.ground.doors, leader.ground.objects, key, encode_moment(moment))
+            finishing = replace(stored, msgspec.structs.replace(record, state=RestoreState.FINISHING))
+            intent_id = (await leader.ids.allocate(1)).first
+            await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + access)
+            await leader.catalog.refresh()
+            for collection_id in record.collection_ids:
+                await self.changed(collection_id)
+            await self.tell_grants()

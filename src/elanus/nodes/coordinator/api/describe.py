@@ -1,0 +1,94 @@
+"""What the coordinator tells of collections: to clients, to proxies, and about their segments."""
+
+from __future__ import annotations
+
+from elanus.meta.records import Collection
+from elanus.model.channel import pchannel_of
+from elanus.model.requests import (
+    CollectionReply,
+    SegmentInfo,
+)
+from elanus.model.types import SegmentStatus
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.protocols.contracts import CollectionView, ShardPlace, denials
+
+
+def reply(leader: Leader, record: Collection) -> CollectionReply:
+    """What DescribeCollection tells."""
+    loaded = leader.catalog.loads.get(record.collection_id) is not None
+    return CollectionReply(
+        database=leader.catalog.database_name(record.database_id),
+        database_id=record.database_id,
+        collection_id=record.collection_id,
+        name=record.name,
+        schema=record.schema,
+        shard_count=len(record.vchannels),
+        virtual_channels=record.vchannels,
+        physical_channels=tuple(pchannel_of(vchannel) for vchannel in record.vchannels),
+        aliases=leader.catalog.aliases_of(record.collection_id),
+        consistency_level=record.consistency_level,
+        properties=record.properties,
+        partitions=record.partitions,
+        created_timestamp=record.created_timestamp,
+        updated_timestamp=record.updated_timestamp,
+        loaded_percentage=leader.placement.percentage(record) if loaded else -1,
+        full_partition_ids=leader.disk_quotas.full_partition_ids(record),
+    )
+
+
+def view(leader: Leader, record: Collection) -> CollectionView:
+    """What a proxy keeps of a collection."""
+    load = leader.catalog.loads.get(record.collection_id)
+    return CollectionView(
+        description=reply(leader, record),
+        shards=tuple(_shard(leader, vchannel) for vchannel in record.vchannels),
+        indexes=record.indexes,
+        loaded_partition_ids=loaded_partition_ids(leader, record),
+        loaded_field_ids=() if load is None else load.record.field_ids,
+        denied=denials(leader.catalog.database_properties(record.database_id)),
+        replica_count=0 if load is None else load.record.replica_count,
+    )
+
+
+def _shard(leader: Leader, vchannel: str) -> ShardPlace:
+    pchannel = pchannel_of(vchannel)
+    delegators = leader.channels.delegators(pchannel)
+    if not delegators:
+        return ShardPlace(vchannel, pchannel, 0)
+    return ShardPlace(vchannel, pchannel, delegators[0], leader.placement.serving_followers(vchannel, delegators[1:]))
+
+
+def loaded_partition_ids(leader: Leader, record: Collection) -> tuple[int, ...] | None:
+    """The partitions that are to be served; None when the collection is not loaded."""
+    load = leader.catalog.loads.get(record.collection_id)
+    if load is None:
+        return None
+    if load.record.partition_ids is None:
+        return tuple(partition.partition_id for partition in record.partitions)
+    return load.record.partition_ids
+
+
+async def segments(leader: Leader, record: Collection) -> tuple[SegmentInfo, ...]:
+    """The sealed segments of a collection."""
+    found: list[SegmentInfo] = []
+    for vchannel in record.vchannels:
+        state = await leader.placement.shard(vchannel)
+        for entry in state.manifest.segments if state is not None else ():
+            index = next(
+                (one for one in record.indexes if any(f.index_id == one.index_id for f in entry.indexes)), None
+            )
+            found.append(
+                SegmentInfo(
+                    segment_id=entry.segment_id,
+                    collection_id=record.collection_id,
+                    partition_id=entry.partition_id,
+                    row_count=entry.row_count,
+                    state=SegmentStatus.FLUSHED,
+                    index_name="" if index is None else index.name,
+                    index_id=0 if index is None else index.index_id,
+                    memory_bytes=entry.size_bytes,
+                    vchannel=vchannel,
+                    node_id=state.locations.get(entry.segment_id, (0,))[0] if state is not None else 0,
+                )
+            )
+    return tuple(found)

@@ -1,0 +1,67 @@
+"""The coordinator's calls about imports of files."""
+
+from __future__ import annotations
+
+from elanus.base.errors import OutcomeUnknownError
+from elanus.meta.records import ImportJob
+from elanus.model.errors import ImportFailedError, PartitionNotFoundError
+from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
+from elanus.model.schema import DEFAULT_PARTITION
+from elanus.nodes.coordinator.api.base import Defining
+from elanus.nodes.coordinator.api.decorators import confirmed, to_the_end
+from elanus.rows.routing import numbered_partitions
+
+
+class ImportCalls(Defining):
+    """See the module's head."""
+
+    async def begin_import(self, request: ImportRequest) -> int:
+        """The id of the job."""
+        job_id = (await self.leader.ids.allocate(1)).first
+        await to_the_end(self.leader, self._begin(request, job_id), "begin_import")
+        await self.leader.imports.wait_marked(job_id)
+        return job_id
+
+    async def _begin(self, request: ImportRequest, job_id: int) -> None:
+        async with self.defining():
+            leader = self.leader
+            collection = leader.catalog.collection(request).record
+            by_key = collection.schema.partition_key is not None
+            partition = request.partition or ("" if by_key else DEFAULT_PARTITION)
+            if by_key and partition:
+                raise ImportFailedError("not allow to set partition name for collection with partition key")
+            ids = {one.name: one.partition_id for one in collection.partitions}
+            if not by_key and partition not in ids:
+                raise PartitionNotFoundError(partition)
+            job = ImportJob(
+                job_id=job_id,
+                collection_id=collection.collection_id,
+                database=leader.catalog.database_name(collection.database_id),
+                collection=collection.name,
+                partition=partition,
+                partition_ids=numbered_partitions(ids) if by_key else (ids[partition],),
+                groups=request.groups,
+                options=request.options,
+                created_ms=leader.ground.doors.clock.now_ms(),
+            )
+            try:
+                await leader.imports.begin(collection, job, leader.definitions)
+            except OutcomeUnknownError:
+                leader.give_up()  # The next lead carries the job on, if it is stored.
+                raise
+
+    @confirmed
+    async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
+        """The newest first."""
+        leader = self.leader
+        database = leader.catalog.database(request.database).record
+        wanted = leader.catalog.collection(request).record.collection_id if request.collection else 0
+        found = [
+            one
+            for one in reversed(leader.imports.replies())
+            if (request.job_id == one.job_id)
+            or (request.job_id is None and one.database == database.name and wanted in (0, one.collection_id))
+        ]
+        if request.job_id is not None and not found:
+            raise ImportFailedError(f"import job does not exist, jobID={request.job_id}")
+        return tuple(found[: request.limit or None])

@@ -1,0 +1,141 @@
+"""The coordinator's calls about indexes, and their rules."""
+
+from __future__ import annotations
+
+import msgspec
+
+from elanus.index.registry import check_switches
+from elanus.meta.records import Collection
+from elanus.model.errors import (
+    BadParameterError,
+    IndexNotFoundError,
+    NoIndexError,
+    RequestError,
+)
+from elanus.model.index import NESTED, IndexDefinition, as_given
+from elanus.model.requests import (
+    AlterPropertiesRequest,
+    CreateIndexRequest,
+    IndexReply,
+    IndexRequest,
+)
+from elanus.model.schema import FieldSchema
+from elanus.model.types import IndexStatus
+from elanus.nodes.coordinator.api.base import Defining
+from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.coordinator.metadata.alter import altered
+
+
+class Indexes(Defining):
+    """See the module's head."""
+
+    @uninterrupted
+    async def create_index(self, request: CreateIndexRequest) -> None:
+        async with self.defining():
+            leader = self.leader
+            record = leader.catalog.collection(request).record
+            field = record.schema.field(request.field) or record.schema.dynamic
+            if field is None:
+                raise RequestError(f"cannot create index on non-exist field: {request.field}")
+            name = request.index_name or index_name(record, field)
+            definition = IndexDefinition(0, name, field.field_id, request.field, request.params)
+            if is_same_index(record, definition):
+                await self.leader.confirm()
+                return
+            definition = msgspec.structs.replace(definition, index_id=(await leader.ids.allocate(1)).first)
+            await self.replace(
+                record.collection_id,
+                indexes=(*record.indexes, definition),
+                updated_timestamp=record.updated_timestamp,
+            )
+
+    @confirmed
+    async def describe_index(self, request: IndexRequest) -> tuple[IndexReply, ...]:
+        leader = self.leader
+        record = leader.catalog.collection(request).record
+        found = matching_indexes(record, request)
+        if not found:
+            raise IndexNotFoundError(request.index_name) if request.index_name else NoIndexError(record.name)
+        return tuple([await index_reply(leader, record, index) for index in found])
+
+    @uninterrupted
+    async def drop_index(self, request: IndexRequest) -> None:
+        async with self.defining():
+            record = self.leader.catalog.collection(request).record
+            gone = {index.index_id for index in matching_indexes(record, request)}
+            if not gone:
+                await self.leader.confirm()
+                return
+            loaded = self.leader.catalog.loads.get(record.collection_id) is not None
+            vectors = {field.field_id for field in record.schema.vector_fields}
+            if loaded and any(index.index_id in gone and index.field_id in vectors for index in record.indexes):
+                raise BadParameterError(f"vector index cannot be dropped on loaded collection: {record.collection_id}")
+            kept = tuple(index for index in record.indexes if index.index_id not in gone)
+            await self.replace(record.collection_id, indexes=kept, updated_timestamp=record.updated_timestamp)
+
+    async def alter_index(self, record: Collection, request: AlterPropertiesRequest) -> None:
+        if all(index.name != request.index_name for index in record.indexes):
+            raise IndexNotFoundError(request.index_name)
+        for index in record.indexes:
+            if index.name == request.index_name:
+                check_switches(index.index_type, request.properties)
+        indexes = tuple(
+            msgspec.structs.replace(index, params=altered(index.params, request.properties, request.delete_keys))
+            if index.name == request.index_name
+            else index
+            for index in record.indexes
+        )
+        await self.replace(record.collection_id, indexes=indexes)
+
+
+def index_name(record: Collection, field: FieldSchema) -> str:
+    """The name of an index that was given none: the one the field's index already has, else the field's."""
+    return next((index.name for index in record.indexes if index.field_id == field.field_id), field.name)
+
+
+def is_same_index(record: Collection, wanted: IndexDefinition) -> bool:
+    """Whether exactly this index exists; refuses one that clashes with another."""
+    for index in record.indexes:
+        same_place = index.field_id == wanted.field_id and index.path == wanted.path
+        if index.name == wanted.name:
+            if same_place and {**index.params, NESTED: ""} == {**wanted.params, NESTED: ""}:
+                return True
+            raise RequestError("CreateIndex failed: at most one distinct index is allowed per field")
+        if same_place:
+            raise RequestError("CreateIndex failed: creating multiple indexes on same field is not supported")
+    return False
+
+
+def matching_indexes(record: Collection, request: IndexRequest) -> list[IndexDefinition]:
+    """Indexes by name, by field, or all."""
+    return [
+        index
+        for index in record.indexes
+        if (not request.index_name or index.name == request.index_name)
+        and (not request.field or index.field_name == request.field)
+    ]
+
+
+async def index_reply(leader: Leader, record: Collection, index: IndexDefinition) -> IndexReply:
+    """Definition and progress of one index over the sealed segments."""
+    total = pending = 0
+    reason = ""
+    for vchannel in record.vchannels:
+        state = await leader.placement.shard(vchannel)
+        for entry in state.manifest.segments if state is not None else ():
+            total += entry.row_count
+            if leader.background.needs_index(record, entry, index):
+                pending += entry.row_count
+                reason = reason or leader.background.build_failure(entry.segment_id, index.index_id)
+    return IndexReply(
+        index_id=index.index_id,
+        name=index.name,
+        field_name=index.field_name,
+        params=as_given(index.params),
+        indexed_rows=total - pending,
+        total_rows=total,
+        pending_rows=pending,
+        state=IndexStatus.FAILED if reason else IndexStatus.IN_PROGRESS if pending else IndexStatus.FINISHED,
+        fail_reason=reason,
+    )

@@ -1,0 +1,306 @@
+"""The coordinator's calls about what is loaded, and their rules."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from elanus.base.limits import REPLICA_COUNT_MAX
+from elanus.meta.catalog import create_or_replace, remove, replace
+from elanus.meta.records import Collection, LoadRecord
+from elanus.model.channel import pchannel_of
+from elanus.model.errors import (
+    BadParameterError,
+    CollectionNotLoadedError,
+    NoIndexError,
+    PartitionNotFoundError,
+    RequestError,
+    ResourceGroupNotFoundError,
+    ResourceGroupTooSmallError,
+)
+from elanus.model.requests import CollectionRequest, LoadRequest, LoadState, PartitionsRequest
+from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ReplicaReply, ShardReplica
+from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.types import LoadStatus
+from elanus.nodes.coordinator.api.base import Defining
+from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.describe import loaded_partition_ids
+from elanus.nodes.coordinator.leader import Leader
+
+LOAD_WAIT_S: Final = 0.5
+REPLICAS_PROPERTY: Final = "replica.number"
+GROUPS_PROPERTY: Final = "resource_groups"
+"""Of a collection or a database, behind its kind: what a load gets that does not say."""
+
+
+class Loads(Defining):
+    """See the module's head."""
+
+    @uninterrupted
+    async def load(self, request: LoadRequest) -> None:
+        leader = self.leader
+        async with self.defining():
+            record = leader.catalog.collection(request).record
+            old = leader.catalog.loads.get(record.collection_id)
+            known = None if old is None else old.record
+            if request.refresh and known is not None:
+                request = loaded_again(record, request, known)
+            groups = replica_groups(leader, record, request, known)
+            check_loadable(record, request, known, groups)
+            if known is None or known.group_of_each != groups:
+                check_nodes(leader, groups)
+            new = load_record(record, request, known, groups)
+            await self.serve(new)
+        await self._soon(record.collection_id)
+
+    async def serve(self, *loads: LoadRecord) -> None:
+        """Store what of each collection is to be loaded, if there is the memory for every one."""
+        leader = self.leader
+        stored = leader.catalog.loads
+        changes = [(stored.get(new.collection_id), new) for new in loads]
+        changes = [(old, new) for old, new in changes if old is None or old.record != new]
+        for _, new in changes:
+            await leader.placement.check_memory(leader.catalog.collections[new.collection_id].record, new)
+        for old, new in changes:
+            leader.placement.expect(new.collection_id)
+            await self.commit(create_or_replace(old, new), new.collection_id)
+        for new in loads:
+            await self.changed(new.collection_id)
+
+    def preset_load(self, record: Collection, of_database: Mapping[str, str]) -> LoadRecord | None:
+        """What is to be loaded once the collection is this, and its database has those properties; None: nothing is, or
+        they say what they said before. What they do not say stays as it is."""
+        leader = self.leader
+        old = leader.catalog.loads.get(record.collection_id)
+        if old is None:
+            return None
+        known = leader.catalog.collections[record.collection_id].record
+        preset = _preset(record, of_database)
+        if preset == _preset(known, leader.catalog.database_properties(record.database_id)):
+            return None
+        count, names = _read(preset)
+        count = count or old.record.replica_count
+        if not names and count == old.record.replica_count:
+            return None
+        groups = _groups(count, names)
+        if groups != old.record.group_of_each:
+            check_nodes(leader, groups)
+        return old.record.with_replicas(groups)
+
+    @uninterrupted
+    async def release(self, request: PartitionsRequest) -> None:
+        leader = self.leader
+        async with self.defining():
+            record = leader.catalog.collection(request).record
+            _partition_ids(record, request.partitions)  # refuses a name that none has
+            old = leader.catalog.loads.get(record.collection_id)
+            if old is None:
+                await self.leader.confirm()
+                return
+            left = partitions_left(leader, record, request)
+            if left:
+                changed = msgspec.structs.replace(old.record, partition_ids=left)
+                await self.commit(replace(old, changed), record.collection_id)
+            else:
+                await self.commit(remove(old), record.collection_id)
+            await self.changed(record.collection_id)
+        await leader.reconcile(record.collection_id)
+
+    async def _soon(self, collection_id: int) -> None:
+        """Give a small load the time to finish before the client asks for its progress."""
+        leader = self.leader
+        job = leader.ground.doors.tasks.spawn(leader.reconcile(collection_id), name="load")
+        for _ in range(50):
+            if job.done():
+                return
+            await leader.ground.doors.clock.sleep(LOAD_WAIT_S / 50)
+
+    @confirmed
+    async def load_state(self, request: PartitionsRequest) -> LoadState:
+        return load_state(self.leader, request)
+
+    @confirmed
+    async def replicas(self, request: CollectionRequest) -> tuple[ReplicaReply, ...]:
+        leader = self.leader
+        record = leader.catalog.collection(request).record
+        load = leader.catalog.loads.get(record.collection_id)
+        if load is None:
+            raise CollectionNotLoadedError(record.name)
+        return replica_replies(leader, record, load.record)
+
+
+# --- which replicas there are to be ---------------------------------------------------------------------------------
+def replica_groups(leader: Leader, record: Collection, request: LoadRequest, old: LoadRecord | None) -> tuple[str, ...]:
+    """The resource group of each replica after a load call. What it does not say is as before, or as the properties of
+    the collection have it, or those of its database."""
+    count, names = request.replica_count, request.resource_groups
+    if not names and old is not None and count in (0, old.replica_count):
+        return old.group_of_each
+    if not names and not count:
+        count, names = _read(_preset(record, leader.catalog.database_properties(record.database_id)))
+    return _groups(count, names)
+
+
+def _groups(count: int, names: tuple[str, ...]) -> tuple[str, ...]:
+    """The group of each of so many replicas, of which there is at least one."""
+    count = max(1, count)
+    if count > REPLICA_COUNT_MAX:
+        raise BadParameterError(f"no collection has {count} replicas", expected=f"<= {REPLICA_COUNT_MAX}", actual=count)
+    if len(names) not in (0, 1, count):
+        raise BadParameterError(
+            f"replica=[{count}] resource group=[{','.join(names)}], "
+            "resource group num can only be 0, 1 or same as replica number"
+        )
+    return names if len(names) == count else (names or (DEFAULT_RESOURCE_GROUP,)) * count
+
+
+def _preset(record: Collection, of_database: Mapping[str, str]) -> tuple[str, ...]:
+    """What the properties say of the number of replicas and of their groups: a collection's come before its
+    database's."""
+    return tuple(
+        record.properties.get(f"collection.{key}") or of_database.get(f"database.{key}", "")
+        for key in (REPLICAS_PROPERTY, GROUPS_PROPERTY)
+    )
+
+
+def _read(preset: tuple[str, ...]) -> tuple[int, tuple[str, ...]]:
+    count, names = preset
+    if count and not count.isdecimal():
+        raise BadParameterError(f"invalid {REPLICAS_PROPERTY}: {count}")
+    return int(count or 0), tuple(name.strip() for name in names.split(",") if name.strip())
+
+
+def check_nodes(leader: Leader, groups: tuple[str, ...]) -> None:
+    """Each replica needs a streaming node, and a query node of its group. The first in the default group may wait for
+    one."""
+    streaming = len(leader.peers.lasting(leader.peers.streaming))
+    if len(groups) > max(1, streaming):
+        raise RequestError(
+            f"when load {len(groups)} replica count: service resource insufficient"
+            f"[currentStreamingNode={streaming}][expectedStreamingNode={len(groups)}]"
+        )
+    for name, wanted in Counter(groups).items():
+        if name not in leader.catalog.group_configs:
+            raise ResourceGroupNotFoundError(name)
+        found = len(leader.node_groups.nodes_of(name))
+        if wanted > max(found, name == DEFAULT_RESOURCE_GROUP):
+            raise ResourceGroupTooSmallError(name, found, wanted, prefix="failed to spawn replica for collection")
+
+
+def replica_replies(leader: Leader, record: Collection, load: LoadRecord) -> tuple[ReplicaReply, ...]:
+    """The replicas of a loaded collection."""
+    replies = []
+    for number, replica in enumerate(leader.placement.replicas(record, load)):
+        homes = Counter(leader.node_groups.group_of.get(node_id, DEFAULT_RESOURCE_GROUP) for node_id in replica.nodes)
+        shards = []
+        for vchannel in record.vchannels:
+            delegators = leader.channels.delegators(pchannel_of(vchannel)) or (0,)
+            shards.append(ShardReplica(vchannel, delegators[number % len(delegators)]))
+        replies.append(
+            ReplicaReply(
+                replica_id=record.collection_id + number,
+                collection_id=record.collection_id,
+                partition_ids=loaded_partition_ids(leader, record) or (),
+                resource_group=replica.resource_group,
+                node_ids=replica.nodes,
+                shards=tuple(shards),
+                outside={name: count for name, count in homes.items() if name != replica.resource_group},
+            )
+        )
+    return tuple(replies)
+
+
+# --- what of a collection is loaded -----------------------------------------------------------------------------------
+def _partition_ids(record: Collection, names: tuple[str, ...]) -> tuple[int, ...]:
+    by_name = {partition.name: partition.partition_id for partition in record.partitions}
+    for name in names:
+        if name not in by_name:
+            raise PartitionNotFoundError(name)
+    return tuple(by_name[name] for name in names)
+
+
+def check_loadable(record: Collection, request: LoadRequest, old: LoadRecord | None, groups: tuple[str, ...]) -> None:
+    """Every vector field to be loaded needs an index; what is refreshed must be loaded; with further partitions come no
+    further replicas."""
+    if request.refresh and old is None:
+        raise CollectionNotLoadedError(record.name)
+    if request.partitions and old is not None and len(groups) != old.replica_count:
+        raise BadParameterError(
+            "can't change the replica number for loaded partitions",
+            expected=old.replica_count,
+            actual=len(groups),
+        )
+    indexed = {index.field_id for index in record.indexes}
+    missing = [
+        field.name
+        for field in record.schema.vector_fields
+        if field.field_id not in indexed and (not request.load_fields or field.name in request.load_fields)
+    ]
+    if len(missing) == len(record.schema.vector_fields) and not record.indexes:
+        raise NoIndexError(record.name)
+    if missing:
+        raise RequestError(f"there is no vector index on field: [{' '.join(missing)}], please create index firstly")
+
+
+def load_record(
+    record: Collection, request: LoadRequest, old: LoadRecord | None, groups: tuple[str, ...]
+) -> LoadRecord:
+    """What is to be served after a load call: partitions add up, a whole load stays whole."""
+    partition_ids: tuple[int, ...] | None = None
+    if request.partitions and (old is None or old.partition_ids is not None):
+        before = old.partition_ids if old is not None and old.partition_ids is not None else ()
+        partition_ids = tuple(sorted({*before, *_partition_ids(record, request.partitions)}))
+    return LoadRecord(
+        collection_id=record.collection_id,
+        partition_ids=partition_ids,
+        field_ids=_loaded_field_ids(record.schema, request),
+    ).with_replicas(groups)
+
+
+def _loaded_field_ids(schema: CollectionSchema, request: LoadRequest) -> tuple[int, ...]:
+    """The fields that are asked for; none named means all, and those added later."""
+    names = set(request.load_fields)
+
+    def is_asked_for(field: FieldSchema) -> bool:
+        if field.is_dynamic:
+            return not request.skip_dynamic_field
+        return not names or field.name in names or field.struct_name in names
+
+    ids = tuple(field.field_id for field in schema.fields if is_asked_for(field))
+    return () if len(ids) == len(schema.fields) else ids
+
+
+def loaded_again(record: Collection, request: LoadRequest, load: LoadRecord) -> LoadRequest:
+    """A refresh, as a request for the fields that are loaded."""
+    if not load.field_ids:
+        return request
+    loaded = [field for field in record.schema.fields if field.field_id in load.field_ids]
+    return msgspec.structs.replace(
+        request,
+        load_fields=tuple(field.name for field in loaded if not field.is_dynamic),
+        skip_dynamic_field=not any(field.is_dynamic for field in loaded),
+    )
+
+
+def partitions_left(leader: Leader, record: Collection, request: PartitionsRequest) -> tuple[int, ...]:
+    """Partitions still to be served after a release; () releases the collection."""
+    if not request.partitions:
+        return ()
+    released = set(_partition_ids(record, request.partitions))
+    return tuple(one for one in loaded_partition_ids(leader, record) or () if one not in released)
+
+
+def load_state(leader: Leader, request: PartitionsRequest) -> LoadState:
+    """State and progress of a collection, or of some of its partitions."""
+    record = leader.catalog.collection(
+        CollectionRequest(database=request.database, collection=request.collection, collection_id=request.collection_id)
+    ).record
+    loaded = loaded_partition_ids(leader, record)
+    wanted = _partition_ids(record, request.partitions)
+    if loaded is None or not set(wanted) <= set(loaded):
+        return LoadState(LoadStatus.NOT_LOADED, 0)
+    percentage = leader.placement.percentage(record)
+    return LoadState(LoadStatus.LOADED if percentage == 100 else LoadStatus.LOADING, percentage)

@@ -1,0 +1,148 @@
+"""The coordinator's calls about exports: jobs that copy a snapshot to another place.
+
+The snapshot remembers them, and cannot be dropped before they are over. The next coordinator goes on with those that
+were not finished, and leaves alone what has arrived.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from elanus.base.limits import REASON_LENGTH_MAX
+from elanus.meta.backup_manifest import backup_key, backup_name
+from elanus.meta.catalog import Stored
+from elanus.meta.records import MomentRecord
+from elanus.model.errors import BadParameterError
+from elanus.model.snapshots import (
+    ExportSnapshotRequest,
+    KeptSnapshot,
+    SnapshotExport,
+    SnapshotExportReply,
+    SnapshotExportState,
+)
+from elanus.nodes.backup.snapshot_export import Export, for_others, split_address
+from elanus.nodes.coordinator.api.decorators import confirmed, to_the_end
+from elanus.nodes.coordinator.api.snapshots import SnapshotCalls
+from elanus.nodes.coordinator.election import Lead
+
+EXPORTS_MAX: Final = 64
+"""That a snapshot remembers; the oldest that are over are forgotten first."""
+
+
+class SnapshotExports(SnapshotCalls):
+    """See the module's head."""
+
+    _copied: Counter[int]
+    """Files that have arrived, by job, while it runs."""
+
+    async def take_over(self, lead: Lead) -> None:
+        """Go on with jobs that predecessors have begun."""
+        self._copied = Counter()
+        await super().take_over(lead)
+        for _, job_id, export in await self._exports():
+            if export.state is SnapshotExportState.EXECUTING:
+                self._spawn_export(job_id)
+
+    async def _exports(self) -> list[tuple[Stored[MomentRecord], int, SnapshotExport]]:
+        """Every job that is remembered, with its snapshot."""
+        return [
+            (stored, job_id, export)
+            for stored in await self.leader.keeping.snapshots()
+            for job_id, export in (stored.record.snapshot.exports if stored.record.snapshot else {}).items()
+        ]
+
+    async def _one_export(self, job_id: int) -> tuple[Stored[MomentRecord], KeptSnapshot, SnapshotExport]:
+        """BadParameterError where nobody remembers it."""
+        for stored, found, export in await self._exports():
+            if found == job_id and stored.record.snapshot is not None:
+                return stored, stored.record.snapshot, export
+        raise BadParameterError(f"export job {job_id} is not known")
+
+    async def export_snapshot(self, request: ExportSnapshotRequest) -> SnapshotExportReply:
+        begun: list[SnapshotExportReply] = []
+        self.leader.ground.places.check(request.place)
+
+        async def begin() -> None:
+            async with self.defining():
+                leader, doors = self.leader, self.leader.ground.doors
+                stored, snapshot = await self._snapshot(request)
+                moment = for_others(await self._moment(stored.record))
+                job_id = (await leader.ids.allocate(1)).first
+                export = SnapshotExport(
+                    place=request.place,
+                    file=f"{request.place.rstrip('/')}/{backup_key(backup_name(moment, doors.random.token()))}",
+                    file_count=len(moment.files),
+                    size_bytes=sum(file.size_bytes for file in moment.files.values()),
+                    started_ms=doors.clock.now_ms(),
+                )
+                changed = msgspec.structs.replace(snapshot, exports={**_remembered(snapshot), job_id: export})
+                await leader.keeping.change_snapshot(stored, changed)
+                self._spawn_export(job_id)
+                begun.append(self._export_reply(job_id, changed, export))
+
+        await to_the_end(self.leader, begin(), "export_snapshot")
+        return begun[0]
+
+    def _spawn_export(self, job_id: int) -> None:
+        self._carry(job_id, partial(self._export, job_id), partial(self._end_export, job_id))
+
+    async def _export(self, job_id: int) -> None:
+        ground = self.leader.ground
+        stored, _, export = await self._one_export(job_id)
+        moment = for_others(await self._moment(stored.record))
+        place = await ground.places.open(export.place, writes=True)
+
+        def copied() -> None:
+            self._copied[job_id] += 1
+
+        try:
+            await Export(ground.doors, ground.objects, place).copy(moment, split_address(export.file)[1], copied)
+            await self._end_export(job_id)
+        finally:
+            del self._copied[job_id]
+
+    async def _end_export(self, job_id: int, reason: str = "") -> None:
+        async with self.defining():
+            stored, snapshot, export = await self._one_export(job_id)
+            now_ms, reason = self.leader.ground.doors.clock.now_ms(), reason[:REASON_LENGTH_MAX]
+            ended = msgspec.structs.replace(export, ended_ms=now_ms, reason=reason)
+            changed = msgspec.structs.replace(snapshot, exports={**snapshot.exports, job_id: ended})
+            await self.leader.keeping.change_snapshot(stored, changed)
+
+    @confirmed
+    async def snapshot_export(self, job_id: int) -> SnapshotExportReply:
+        _, snapshot, export = await self._one_export(job_id)
+        return self._export_reply(job_id, snapshot, export)
+
+    def _export_reply(self, job_id: int, snapshot: KeptSnapshot, export: SnapshotExport) -> SnapshotExportReply:
+        is_done = export.state is SnapshotExportState.COMPLETED
+        copied_count = export.file_count if is_done else self._copied[job_id]
+        return SnapshotExportReply(
+            database=snapshot.database,
+            job_id=job_id,
+            snapshot=snapshot.name,
+            collection=snapshot.collection,
+            state=export.state,
+            progress=100 if is_done else 99 * copied_count // max(1, export.file_count),
+            started_ms=export.started_ms,
+            ended_ms=export.ended_ms,
+            reason=export.reason,
+            file_count=export.file_count,
+            copied_count=copied_count,
+            size_bytes=export.size_bytes,
+            file=export.file,
+        )
+
+
+def _remembered(snapshot: KeptSnapshot) -> dict[int, SnapshotExport]:
+    """The jobs that are kept when another comes. BadParameterError when too many are running."""
+    over = [job_id for job_id, export in snapshot.exports.items() if export.ended_ms]
+    excess = len(snapshot.exports) - EXPORTS_MAX + 1
+    if excess > len(over):
+        raise BadParameterError(f"{EXPORTS_MAX} exports of this snapshot are running: wait for one to end")
+    forgotten = set(over[: max(0, excess)])
+    return {job_id: export for job_id, export in snapshot.exports.items() if job_id not in forgotten}

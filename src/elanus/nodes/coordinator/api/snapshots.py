@@ -1,0 +1,324 @@
+"""The coordinator's calls about snapshots of collections.
+
+A snapshot is a kept moment of one collection. To restore one is a job of the coordinator: it copies the files within
+the store, or from the place to which they were exported, and finishes as every restore does. The next coordinator
+begins those anew that were not finished; the files have the same names then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from elanus.base.errors import PASSING, Action, ElanusError
+from elanus.base.runtime.error_isolation import contained
+from elanus.meta.backup_manifest import CollectionMoment, Moment, decode_moment, parse_backup_key
+from elanus.meta.catalog import Stored
+from elanus.meta.records import MomentRecord, RestoreRecord, RestoreState
+from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
+from elanus.model.requests import CollectionRequest
+from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.snapshots import (
+    CreateSnapshotRequest,
+    KeptSnapshot,
+    PinSnapshotRequest,
+    RestoreExternalRequest,
+    RestoreJobsRequest,
+    RestoreSnapshotRequest,
+    SnapshotReply,
+    SnapshotRequest,
+    SnapshotRestore,
+    SnapshotRestoreReply,
+    SnapshotRestoreState,
+)
+from elanus.nodes.backup.restore_plan import Copying, Moving, ids_of, renamed
+from elanus.nodes.backup.snapshot_export import blaming, read_description, split_address
+from elanus.nodes.coordinator.api.backups import BackupCalls
+from elanus.nodes.coordinator.api.decorators import confirmed, to_the_end, uninterrupted
+from elanus.nodes.coordinator.backup import capture, restores
+from elanus.nodes.coordinator.election import Lead
+from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDraft, RestorePlace, RestoreRequest
+from elanus.objects.checksums import read_verified
+from elanus.objects.export_locations import Place
+
+SNAPSHOTS_MAX: Final = 1024
+"""Of all collections."""
+PIN_S: Final = 3600
+"""Where a client names no time."""
+RETRY_S: Final = 1.0
+FAILING_S_MAX: Final = 12 * 3600.0
+"""So long a job is tried again that fails for now, by each coordinator."""
+_STATES: Final = {
+    RestoreState.EXPECTED: SnapshotRestoreState.EXECUTING,
+    RestoreState.FINISHING: SnapshotRestoreState.EXECUTING,
+    RestoreState.DONE: SnapshotRestoreState.COMPLETED,
+    RestoreState.GIVEN_UP: SnapshotRestoreState.FAILED,
+}
+
+
+class SnapshotCalls(BackupCalls):
+    """See the module's head."""
+
+    _moving: dict[int, tuple[Moving, int]]
+    """What is copied for each job, and how many segments that takes."""
+
+    async def take_over(self, lead: Lead) -> None:
+        """Go on with jobs that predecessors have begun."""
+        self._moving = {}
+        await super().take_over(lead)
+        for record in await self.leader.keeping.jobs():
+            if record.state is RestoreState.EXPECTED:
+                self._spawn(record.restore_id)
+
+    # --- snapshots --------------------------------------------------------------------------------------------------
+    async def _found(self, request: CollectionRequest) -> list[tuple[Stored[MomentRecord], KeptSnapshot]]:
+        """The snapshots of a collection, by its name now or the one that it had; all of the database where none is
+        named."""
+        database = request.database or DEFAULT_DATABASE
+        home = self.leader.catalog.databases.get(database)
+        known = None if home is None else self.leader.catalog.find(home.record.database_id, request.collection)
+        collection_id = 0 if known is None else known.record.collection_id
+        return [
+            (stored, snapshot)
+            for stored in await self.leader.keeping.snapshots()
+            if (snapshot := stored.record.snapshot) is not None
+            and (
+                snapshot.collection_id == collection_id
+                or (snapshot.database == database and request.collection in ("", snapshot.collection))
+            )
+        ]
+
+    async def _snapshot(self, request: SnapshotRequest) -> tuple[Stored[MomentRecord], KeptSnapshot]:
+        """The newest of that name. SnapshotNotFoundError."""
+        found = [one for one in await self._found(request) if one[1].name == request.name]
+        if not found:
+            raise SnapshotNotFoundError(request.name)
+        return found[-1]
+
+    @uninterrupted
+    async def create_snapshot(self, request: CreateSnapshotRequest) -> None:
+        leader = self.leader
+        await capture.flush_before(leader, [leader.catalog.collection(request).record])
+        async with self.defining():
+            record = leader.catalog.collection(request).record
+            if any(snapshot.name == request.name for _, snapshot in await self._found(request)):
+                raise BadParameterError(f"snapshot {request.name} of {record.name} exists already")
+            if len(await leader.keeping.snapshots()) >= SNAPSHOTS_MAX:
+                raise BadParameterError(f"there are {SNAPSHOTS_MAX} snapshots: drop one first")
+            snapshot = KeptSnapshot(
+                name=request.name,
+                description=request.description,
+                database=leader.catalog.database_name(record.database_id),
+                collection=record.name,
+                collection_id=record.collection_id,
+                partitions=tuple(partition.name for partition in record.partitions),
+                created_ms=leader.ground.doors.clock.now_ms(),
+            )
+            await capture.take(leader, [record], snapshot)
+
+    @uninterrupted
+    async def drop_snapshot(self, request: SnapshotRequest) -> None:
+        async with self.defining():
+            keeping, now_ms = self.leader.keeping, self.leader.ground.doors.clock.now_ms()
+            stored, snapshot = await self._snapshot(request)
+            number = stored.record.moment_id
+            restored = {
+                record.job.snapshot_id
+                for record in await keeping.jobs()
+                if record.job is not None and record.state is RestoreState.EXPECTED
+            }
+            if snapshot.is_pinned(now_ms) or number in restored:
+                raise SnapshotPinnedError(request.name)
+            await keeping.end_moment(number)
+
+    @confirmed
+    async def list_snapshots(self, request: CollectionRequest) -> tuple[SnapshotReply, ...]:
+        return tuple(
+            SnapshotReply(
+                database=snapshot.database,
+                name=snapshot.name,
+                description=snapshot.description,
+                collection=snapshot.collection,
+                partitions=snapshot.partitions,
+                created_ms=snapshot.created_ms,
+                location=stored.record.file.key,
+            )
+            for stored, snapshot in await self._found(request)
+        )
+
+    async def pin_snapshot(self, request: PinSnapshotRequest) -> int:
+        async with self.defining():
+            leader = self.leader
+            stored, snapshot = await self._snapshot(request)
+            now_ms, pin_id = leader.ground.doors.clock.now_ms(), (await leader.ids.allocate(1)).first
+            pins = {number: until_ms for number, until_ms in snapshot.pins.items() if until_ms > now_ms}
+            pins[pin_id] = now_ms + 1000 * (request.ttl_s or PIN_S)
+            await leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
+            return pin_id
+
+    async def unpin_snapshot(self, pin_id: int) -> None:
+        async with self.defining():
+            for stored in await self.leader.keeping.snapshots():
+                snapshot = stored.record.snapshot
+                if snapshot is not None and pin_id in snapshot.pins:
+                    pins = {number: until_ms for number, until_ms in snapshot.pins.items() if number != pin_id}
+                    await self.leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
+
+    # --- restoring them ---------------------------------------------------------------------------------------------
+    async def restore_snapshot(self, request: RestoreSnapshotRequest) -> int:
+        begun: list[int] = []
+
+        async def begin() -> None:
+            async with self.defining():
+                stored, snapshot = await self._snapshot(request)
+                job = SnapshotRestore(
+                    snapshot_id=stored.record.moment_id,
+                    snapshot=snapshot.name,
+                    database=request.new_database or snapshot.database,
+                    collection=request.new_name,
+                    started_ms=self.leader.ground.doors.clock.now_ms(),
+                )
+                begun.append(await self._begin_restore((await self._moment(stored.record)).collections[0], job))
+
+        await to_the_end(self.leader, begin(), "restore_snapshot")
+        return begun[0]
+
+    async def restore_external_snapshot(self, request: RestoreExternalRequest) -> int:
+        begun: list[int] = []
+        address, key = split_address(request.file)
+        moment = await read_description(await self.leader.ground.places.open(address, writes=False), key)
+        job = SnapshotRestore(
+            snapshot_id=0,
+            snapshot=parse_backup_key(key),
+            database=request.database or DEFAULT_DATABASE,
+            collection=request.new_name,
+            started_ms=self.leader.ground.doors.clock.now_ms(),
+            file=request.file,
+        )
+
+        async def begin() -> None:
+            async with self.defining():
+                begun.append(await self._begin_restore(moment.collections[0], job))
+
+        await to_the_end(self.leader, begin(), "restore_external_snapshot")
+        return begun[0]
+
+    async def _begin_restore(self, one: CollectionMoment, job: SnapshotRestore) -> int:
+        """The id of the job. RequestError when the new name is taken."""
+        wanted = NewCollection(database=job.database, name=job.collection, shard_count=len(one.collection.vchannels))
+        request = RestoreRequest(collections=(wanted,), id_count=ids_of(one))
+        draft = await restores.draft(self.leader, request, job)
+        self._spawn(draft.restore_id)
+        return draft.restore_id
+
+    async def _moment(self, record: MomentRecord) -> Moment:
+        ground = self.leader.ground
+        data = await read_verified(ground.doors, ground.objects, record.file)
+        return decode_moment(data, record.file.key)
+
+    def _spawn(self, restore_id: int) -> None:
+        self._carry(
+            restore_id, partial(self._restore, restore_id), partial(self.leader.keeping.end_restore, restore_id)
+        )
+
+    def _carry(
+        self, job_id: int, step: Callable[[], Awaitable[None]], give_up: Callable[[str], Awaitable[None]]
+    ) -> None:
+        """Have the step taken in the background, again while it fails for now; `give_up` is told why it cannot be."""
+        clock, events = self.leader.ground.doors.clock, self.leader.ground.events
+
+        async def fault_of(step: Callable[[], Awaitable[None]]) -> str | None:
+            until_s = clock.monotonic_s() + FAILING_S_MAX
+            while True:
+                try:
+                    with contained(self.tasks, f"job {job_id} of a snapshot"):
+                        await step()
+                    return None
+                except ElanusError as error:
+                    if error.action is Action.FENCED:
+                        raise
+                    events.info("snapshot.job_failed", job=job_id, error=error.message)
+                    if error.action not in PASSING or clock.monotonic_s() > until_s:
+                        return error.message
+                await clock.sleep(RETRY_S)
+
+        async def run() -> None:
+            fault = await fault_of(step)
+            if fault is not None:
+                await fault_of(partial(give_up, fault))
+
+        self.tasks.spawn(run(), name=f"job {job_id} of a snapshot")
+
+    async def _source(self, job: SnapshotRestore) -> tuple[Moment, Place]:
+        """What a job restores, and where its files are. SnapshotNotFoundError, BadParameterError."""
+        ground = self.leader.ground
+        if job.file:
+            address, key = split_address(job.file)
+            place = await ground.places.open(address, writes=False)
+            return await read_description(place, key), place
+        snapshots = {one.record.moment_id: one.record for one in await self.leader.keeping.snapshots()}
+        if job.snapshot_id not in snapshots:
+            raise SnapshotNotFoundError(job.snapshot)
+        return await self._moment(snapshots[job.snapshot_id]), Place(ground.objects)
+
+    async def _restore(self, restore_id: int) -> None:
+        stored = await self.leader.keeping.restore(restore_id)
+        record, ground, job = stored.record, self.leader.ground, stored.record.job
+        assert job is not None
+        moment, source = await self._source(job)
+        one = renamed(moment.collections[0], (job.database, job.collection))
+        (collection_id,) = record.collection_ids
+        vchannels = restores.new_vchannels(self.leader.pchannels, collection_id, len(one.collection.vchannels))
+        draft = RestoreDraft(
+            restore_id=record.restore_id,
+            places=(RestorePlace(collection_id, vchannels),),
+            first_id=job.first_id,
+            token=job.file_token,
+        )
+        moving = Moving(ground.doors, Copying(ground.doors, source, ground.objects), draft, moment.timestamp)
+        self._moving[restore_id] = moving, sum(len(manifest.segments) for manifest in one.manifests)
+        try:
+            with blaming(job.snapshot) if job.file else nullcontext():
+                collections = await moving.all((one,))
+            moved = Moment(timestamp=moment.timestamp, databases=moment.databases, collections=collections)
+            await self.finish_restore(Restoration(restore_id=restore_id, moment=moved))
+        finally:
+            self._moving.pop(restore_id, None)
+
+    @confirmed
+    async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]:
+        found = [
+            self._reply(record, job)
+            for record in reversed(await self.leader.keeping.jobs())
+            if (job := record.job) is not None
+            and (
+                record.restore_id == request.job_id
+                if request.job_id is not None
+                else (request.database or DEFAULT_DATABASE) == job.database
+                and request.collection in ("", job.collection)
+            )
+        ]
+        if request.job_id is not None and not found:
+            raise BadParameterError(f"restore job {request.job_id} is not known")
+        return tuple(found)
+
+    def _reply(self, record: RestoreRecord, job: SnapshotRestore) -> SnapshotRestoreReply:
+        state, progress = _STATES[record.state], 0
+        if record.restore_id in self._moving:
+            moving, segments = self._moving[record.restore_id]
+            progress = 99 * moving.moved_segments // max(1, segments)
+        return SnapshotRestoreReply(
+            database=job.database,
+            job_id=record.restore_id,
+            snapshot=job.snapshot,
+            collection=job.collection,
+            state=state,
+            progress=100 if state is SnapshotRestoreState.COMPLETED else progress,
+            started_ms=job.started_ms,
+            ended_ms=job.ended_ms,
+            reason=job.reason,
+        )

@@ -1,0 +1,1 @@
+"""Captures backup points, pins their files and commits restores."""

@@ -1,0 +1,141 @@
+"""Taking a moment: everything that was acknowledged before, and nothing that is written after.
+
+1. Every channel stamps above the moment's timestamp from now on, which lies above all that any has given.
+2. Every shard's files cover it, which a flush sees to.
+3. The manifests are read as of one revision, so that of an import or a compaction there is all or nothing.
+
+Meanwhile nothing is defined and no file deleted. Writes and reads go on. Where deleted rows are kept for hardly any
+time, a merge may purge some that the moment still sees: then it has to be taken again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Coroutine, Mapping, Sequence
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from elanus.base.errors import UnavailableError
+from elanus.base.runtime.futures import gather_all
+from elanus.meta.backup_manifest import CollectionMoment, Moment
+from elanus.meta.catalog import Stored, fetch, fetch_all
+from elanus.meta.records import (
+    ACCESS,
+    CLUSTER,
+    SHARDS,
+    AccessRecord,
+    Cluster,
+    Collection,
+    CollectionState,
+    ShardPointer,
+)
+from elanus.model.channel import pchannel_of
+from elanus.model.snapshots import KeptSnapshot
+from elanus.model.timestamp import compose, physical_ms
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.protocols.backup import KeptMoment
+from elanus.nodes.protocols.contracts import ShardStatus
+
+T = TypeVar("T")
+
+SHARDS_AT_ONCE: Final = 64
+FLUSH_S_MAX: Final = 600.0
+"""Of all that was written so far, while everything goes on."""
+TAKE_S_MAX: Final = 60.0
+"""Of what was written meanwhile, while nothing is defined."""
+POLL_S: Final = 0.02
+POLL_S_MAX: Final = 0.5
+
+
+async def flush_before(leader: Leader, collections: Sequence[Collection]) -> None:
+    """Have most of the work done before definitions have to wait for it."""
+    await _in_time(leader, FLUSH_S_MAX, _flush(leader, collections, await leader.oracle.next()))
+
+
+def collections_of(leader: Leader) -> list[Collection]:
+    """All that there are."""
+    records = (one.record for one in leader.catalog.collections.values())
+    return [record for record in records if record.state is CollectionState.CREATED]
+
+
+async def take(leader: Leader, collections: Sequence[Collection], snapshot: KeptSnapshot | None = None) -> KeptMoment:
+    """See the module's head. The caller sees to it that nothing is defined."""
+    moment_id = (await leader.ids.allocate(1)).first
+    with leader.collector.resting():
+        moment = await _in_time(leader, TAKE_S_MAX, _taken(leader, collections))
+        return await leader.keeping.keep(moment_id, moment, snapshot)
+
+
+async def _in_time(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
+    try:
+        return await leader.ground.doors.tasks.timeout(seconds, steps)
+    except TimeoutError:
+        raise UnavailableError(
+            f"what was written could not be flushed within {seconds:.0f} s: see whether the disk is full, and try again"
+        ) from None
+
+
+async def _taken(leader: Leader, collections: Sequence[Collection]) -> Moment:
+    timestamp = await _pass(leader)
+    await _flush(leader, collections, timestamp)
+    pointers = {one.record.vchannel: one for one in await fetch_all(leader.ground.meta, ShardPointer, SHARDS)}
+    cluster = await fetch(leader.ground.meta, Cluster, CLUSTER)
+    access = await fetch(leader.ground.meta, AccessRecord, ACCESS)
+    return Moment(
+        cluster_id="" if cluster is None else cluster.record.cluster_id,
+        timestamp=timestamp,
+        databases=tuple(one.record for one in leader.catalog.databases.values()),
+        collections=tuple([await _collection(leader, one, pointers, timestamp) for one in collections]),
+        access=None if access is None else access.record,
+    )
+
+
+async def _pass(leader: Leader) -> int:
+    """A timestamp above that of every write so far, and below that of every write from now on. It is the last of its
+    millisecond: within one, channels count for themselves."""
+
+    async def ask(timestamp: int) -> list[int]:
+        def passed(pchannel: str) -> Awaitable[int]:
+            return leader.channels.ask(pchannel, lambda node: node.pass_timestamp(pchannel, timestamp))
+
+        return list(await asyncio.gather(*map(passed, leader.pchannels)))
+
+    highest = max(await leader.oracle.next(), *await ask(0))
+    timestamp = compose(physical_ms(highest) + 1) - 1
+    await ask(timestamp)
+    return timestamp
+
+
+async def _flush(leader: Leader, collections: Sequence[Collection], timestamp: int) -> None:
+    """Return when the files of every shard cover the timestamp."""
+    vchannels = [vchannel for one in collections for vchannel in one.vchannels]
+    for start in range(0, len(vchannels), SHARDS_AT_ONCE):
+        await gather_all([_flush_shard(leader, one, timestamp) for one in vchannels[start : start + SHARDS_AT_ONCE]])
+
+
+async def _flush_shard(leader: Leader, vchannel: str, timestamp: int) -> None:
+    ask, pchannel, pause_s = leader.channels.ask, pchannel_of(vchannel), POLL_S
+    while True:
+        status: ShardStatus = await ask(pchannel, lambda node: node.status(vchannel))
+        if status.flushed_timestamp >= min(timestamp, status.last_timestamp):
+            return
+        await ask(pchannel, lambda node: node.flush(vchannel))
+        await leader.ground.doors.clock.sleep(pause_s)
+        pause_s = min(2 * pause_s, POLL_S_MAX)
+
+
+async def _collection(
+    leader: Leader, collection: Collection, pointers: Mapping[str, Stored[ShardPointer]], timestamp: int
+) -> CollectionMoment:
+    load = leader.catalog.loads.get(collection.collection_id)
+    manifests = [await leader.ground.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
+    if any(manifest.readable_from > timestamp for manifest in manifests):
+        raise UnavailableError(f"{collection.name}: a merge has purged rows that were there: take the moment again")
+    return CollectionMoment(
+        database=leader.catalog.database_name(collection.database_id),
+        collection=collection,
+        manifests=tuple(msgspec.structs.replace(manifest, imports=()) for manifest in manifests),
+        aliases=leader.catalog.aliases_of(collection.collection_id),
+        load=None if load is None else load.record,
+    )

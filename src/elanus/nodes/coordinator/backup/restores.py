@@ -1,0 +1,174 @@
+"""Restores, before they are decided: names are looked at, files are counted, and what is missing in what was asked for
+is filled in. From then on an intent carries them to their end (`ddl`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from elanus.access.restore import RestorePolicy
+from elanus.base.errors import CorruptedError
+from elanus.base.limits import COLLECTION_COUNT_MAX, DATABASE_COUNT_MAX, SHARD_COUNT_MAX
+from elanus.base.runtime.futures import gather_all
+from elanus.meta.access import fetch_policy, unpacked
+from elanus.meta.backup_manifest import CollectionMoment, Moment
+from elanus.meta.records import CollectionState, Database, LoadRecord, RestoreRecord
+from elanus.meta.store import Transaction
+from elanus.model.channel import vchannel_name
+from elanus.model.errors import BadParameterError, CollectionLimitError, DatabaseLimitError, RequestError
+from elanus.model.segment import FileRef
+from elanus.model.snapshots import SnapshotRestore
+from elanus.model.timestamp import physical_ms
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.coordinator.metadata.ddl import check_size
+from elanus.nodes.protocols.backup import RestoreDraft, RestorePlace, RestoreRequest
+from elanus.objects import paths
+from elanus.objects.store import is_key
+from elanus.rows.names import name_fault
+
+AHEAD_MS_MAX: Final = 3_600_000
+"""By so much the clock of a backup's store may have been ahead of this one's."""
+FILES_AT_ONCE: Final = 64
+ID_COUNT_MAX: Final = 100_000_000
+
+
+def new_vchannels(pchannels: tuple[str, ...], collection_id: int, shard_count: int) -> tuple[str, ...]:
+    """The shards of a new collection, spread over the channels."""
+    return tuple(
+        vchannel_name(pchannels[(collection_id + shard) % len(pchannels)], collection_id, shard)
+        for shard in range(shard_count)
+    )
+
+
+async def draft(leader: Leader, request: RestoreRequest, job: SnapshotRestore | None = None) -> RestoreDraft:
+    """Ids and channels for what is to come; a `job` notes them. RequestError when a name is taken."""
+    check_names(leader, [(one.database, one.name) for one in request.collections])
+    check_counts(request)
+    count = len(request.collections)
+    ids = await leader.ids.allocate(1 + count + request.id_count)
+    places = tuple(
+        RestorePlace(ids.first + number, new_vchannels(leader.pchannels, ids.first + number, one.shard_count))
+        for number, one in enumerate(request.collections, 1)
+    )
+    first_id, token = ids.first + count + 1, leader.ground.token()
+    if job is not None:
+        job = msgspec.structs.replace(job, first_id=first_id, file_token=token)
+    await leader.keeping.expect(ids.first, tuple(place.collection_id for place in places), job)
+    return RestoreDraft(restore_id=ids.first, places=places, first_id=first_id, token=token)
+
+
+def check_counts(request: RestoreRequest) -> None:
+    """BadParameterError for what there cannot be."""
+    if not 0 <= request.id_count <= ID_COUNT_MAX:
+        raise BadParameterError(f"a restore takes 0 to {ID_COUNT_MAX} ids")
+    for one in request.collections:
+        if not 0 < one.shard_count <= SHARD_COUNT_MAX:
+            raise BadParameterError(f"{one.name}: a collection has 1 to {SHARD_COUNT_MAX} shards")
+
+
+def check_names(leader: Leader, wanted: Sequence[tuple[str, str]]) -> None:
+    """RequestError when one of these names, each in its database, is taken, or wanted twice; BadParameterError for one
+    that there cannot be."""
+    seen: set[tuple[str, str]] = set()
+    for database, name in wanted:
+        if fault := name_fault("database", database) or name_fault("collection", name):
+            raise BadParameterError(f"{database}.{name}: {fault}")
+        home = leader.catalog.databases.get(database)
+        is_taken = home is not None and leader.catalog.find(home.record.database_id, name) is not None
+        if is_taken or (database, name) in seen:
+            raise RequestError(
+                f"there is a collection or alias {name} in the database {database} already, and nothing was restored: "
+                "choose among the collections, or give them other names"
+            )
+        seen.add((database, name))
+
+
+async def check_files(leader: Leader, moment: Moment) -> None:
+    """BadParameterError when a file was not brought."""
+    files = list(moment.files.values())
+    for start in range(0, len(files), FILES_AT_ONCE):
+        await gather_all([_check_file(leader, file) for file in files[start : start + FILES_AT_ONCE]])
+
+
+async def _check_file(leader: Leader, file: FileRef) -> None:
+    found = await leader.ground.objects.stat(file.key) if is_key(file.key) else None
+    if found is None or found.size_bytes != file.size_bytes:
+        raise BadParameterError(f"{file.key} was not brought")
+
+
+# --- what is to be made ---------------------------------------------------------------------------------------------
+async def completed(leader: Leader, record: RestoreRecord, moment: Moment) -> Moment:
+    """The moment as this store has it: databases that are missing, with their ids, and collections in theirs."""
+    names = [(one.database, one.collection.name) for one in moment.collections]
+    check_names(leader, [*names, *((one.database, alias) for one in moment.collections for alias in one.aliases)])
+    if len(leader.catalog.collections) + len(names) > COLLECTION_COUNT_MAX:
+        raise CollectionLimitError(COLLECTION_COUNT_MAX)
+    if physical_ms(moment.timestamp) > leader.ground.doors.clock.now_ms() + AHEAD_MS_MAX:
+        raise BadParameterError("the backup is of a time that has not come yet: set this machine's clock")
+    created = await leader.oracle.go_on_above(moment.timestamp)
+    databases = await _missing_databases(leader, moment, created)
+    known = {name: stored.record.database_id for name, stored in leader.catalog.databases.items()}
+    ids = {**known, **{one.name: one.database_id for one in databases}}
+    return Moment(
+        timestamp=moment.timestamp,
+        databases=databases,
+        collections=tuple(_completed(leader, record, one, ids[one.database], created) for one in moment.collections),
+    )
+
+
+async def _missing_databases(leader: Leader, moment: Moment, created: int) -> tuple[Database, ...]:
+    known, properties = leader.catalog.databases, {one.name: one.properties for one in moment.databases}
+    names = sorted({one.database for one in moment.collections} - set(known))
+    if len(known) + len(names) > DATABASE_COUNT_MAX:
+        raise DatabaseLimitError(DATABASE_COUNT_MAX)
+    ids = await leader.ids.allocate(len(names))
+    return tuple(
+        Database(database_id=number, name=name, created_timestamp=created, properties=properties.get(name, {}))
+        for number, name in enumerate(names, ids.first)
+    )
+
+
+def _completed(
+    leader: Leader, record: RestoreRecord, one: CollectionMoment, database_id: int, created: int
+) -> CollectionMoment:
+    """BadParameterError for what is not as the draft had it."""
+    collection = one.collection
+    number, vchannels = collection.collection_id, collection.vchannels
+    is_drafted = (
+        number in record.collection_ids
+        and vchannels == new_vchannels(leader.pchannels, number, len(vchannels))
+        and len(one.manifests) == len(vchannels)
+        and all(
+            file.key.startswith(paths.shard_prefix(number, vchannel))
+            for vchannel, manifest in zip(vchannels, one.manifests, strict=True)
+            for file in manifest.files
+        )
+    )
+    if not is_drafted:
+        raise BadParameterError(f"{collection.name} is not as this restore was begun")
+    load = one.load
+    if load is not None:
+        load = LoadRecord(collection_id=number, partition_ids=load.partition_ids, field_ids=load.field_ids)
+    changed = msgspec.structs.replace(
+        collection,
+        database_id=database_id,
+        created_timestamp=created,
+        updated_timestamp=created,
+        state=CollectionState.CREATED,
+    )
+    check_size(changed)
+    return msgspec.structs.replace(one, collection=changed, load=load)
+
+
+async def with_access(leader: Leader, moment: Moment) -> Transaction:
+    """What adds the users, roles and grants of the moment to those that are there. Refused where a name is taken."""
+    if moment.access is None:
+        return Transaction()
+    try:
+        backup = unpacked(moment.access.packed)
+    except CorruptedError as error:
+        raise BadParameterError(f"the users and roles of this restore: {error.message}") from error
+    known = await fetch_policy(leader.ground.meta)
+    return known.changed(RestorePolicy(backup=backup).applied(known.policy))

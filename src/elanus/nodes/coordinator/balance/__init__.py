@@ -1,0 +1,1 @@
+"""Assigns channels to streaming nodes, and segments to query nodes and resource groups."""

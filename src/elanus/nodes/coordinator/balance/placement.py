@@ -1,0 +1,580 @@
+"""Sees to it that every sealed segment of a loaded collection is on query nodes, and that reads find it there.
+
+`reconcile` does this for one collection. It compares what should be loaded with what is, and does what is missing:
+
+1. Load each segment of the shard's newest manifest on a query node of each replica.
+2. Tell the delegator to serve reads from that manifest, and on which nodes the segments are.
+3. Release the segments that no read can still use.
+
+It runs again whenever something has changed: a manifest, what is to be loaded, a node, a channel's owner. If it is
+stopped halfway, the next run does the rest.
+
+`held` is what the query nodes have in memory, as far as this coordinator knows: what it told them to load, and what
+they said they had when it was elected. A segment that was moved is released at its old node once no read uses an older
+manifest. If the manifest is the same one, it is released at once: a read that still asks the old node is refused, and
+the delegator repeats it with the new places."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence, Set
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from elanus.base.errors import ElanusError, UnavailableError
+from elanus.base.runtime.futures import gather_all
+from elanus.index.errors import IndexParameterError
+from elanus.index.registry import resolve
+from elanus.meta.manifests import Head
+from elanus.meta.records import Collection, CollectionState, LoadRecord, ShardPointer
+from elanus.model.channel import ORIGIN, Position, pchannel_of
+from elanus.model.errors import ChannelNotAvailableError, MemoryLimitError
+from elanus.model.index import MMAP, IndexDefinition, Warmup, is_mapped, warmup_of
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import Manifest, SegmentEntry
+from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.coordinator.balance.group_reconciler import GroupKeeper
+from elanus.nodes.coordinator.balance.segment_balancer import (
+    SEGMENT_WEIGHT,
+    Groups,
+    Replicas,
+    SegmentNodes,
+    plan_places,
+    plan_replicas,
+    replicas_by_holders,
+)
+from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.protocols.contracts import (
+    Query,
+    SegmentLoad,
+    ShardStatus,
+    ShardTarget,
+    ShardWrite,
+    Streaming,
+    WriteReply,
+)
+from elanus.segment.memory_estimate import footprint
+
+T = TypeVar("T")
+
+LOAD_BATCH_MAX: Final = 32
+"""Segments in one call to a query node: few calls for thousands, and progress is seen."""
+
+
+class Owners(Protocol):
+    """The streaming nodes that serve channels."""
+
+    def delegators(self, pchannel: str) -> tuple[int, ...]:
+        """The nodes that serve the channel's shards, the owner first; none while nobody owns it."""
+        ...
+
+    def lost_follower(self, pchannel: str, node_id: int) -> None:
+        """The node says that it serves the channel no longer."""
+        ...
+
+    async def ask_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+        """As `ask`, of any streaming node."""
+        ...
+
+    async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
+        """The owner's answer. UnavailableError while nobody owns the channel; ReplyLostError when the owner left."""
+        ...
+
+
+@dataclass(slots=True)
+class ShardState:
+    """What is known of a shard: its newest manifest, which nodes have its segments, and which manifest is served."""
+
+    manifest: Manifest
+    pointer: ShardPointer
+    locations: SegmentNodes = field(default_factory=dict)
+    targets: dict[int, ShardTarget] = field(default_factory=dict)
+    """What each delegator was last told to serve."""
+    served_version: int = -1
+    asked: set[tuple[int, int]] = field(default_factory=set)
+    """Segments and the nodes that were told to load them since the last round that came to its end, and in it."""
+    surplus: set[tuple[int, int]] = field(default_factory=set)
+    """Segments and nodes to release in the next round."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedSegment:
+    """A segment on a query node: its size, the entry it was loaded by, and the position up to which it has the deletes.
+    Without an entry only the node's own word is known, from before this coordinator was elected."""
+
+    size_bytes: int
+    entry: SegmentEntry | None = None
+    deletes_through: Position = ORIGIN
+
+    @property
+    def weight(self) -> int:
+        """What it counts for on its node."""
+        return SEGMENT_WEIGHT + self.size_bytes
+
+
+class Placement:
+    """See the module's head."""
+
+    def __init__(
+        self, ground: Surroundings, catalog: Catalog, owners: Owners, peers: Peers, node_groups: GroupKeeper, term: int
+    ) -> None:
+        self._tasks = ground.doors.tasks
+        self._events = ground.events
+        self._catalog = catalog
+        self._owners = owners
+        self._peers = peers
+        self._node_groups = node_groups
+        self.term = term
+        self._manifests = ground.manifests
+        self.shards: dict[str, ShardState] = {}
+        self.held: dict[int, dict[int, LoadedSegment]] = {}
+        self._replicas: dict[int, Replicas] = {}
+        self._progress: dict[int, tuple[int, int]] = {}
+        self._expected: set[int] = set()
+        self._strangers: set[tuple[int, int]] = set()
+        self._coming: dict[int, int] = {}
+        """Weight of what is being loaded on each node."""
+
+    async def start(self) -> None:
+        """Learn what the query nodes hold from a lead before."""
+        await asyncio.gather(*(self._learn(node_id) for node_id in list(self._peers.query)))
+
+    async def _learn(self, node_id: int) -> None:
+        try:
+            status = await self._peers.while_there(self._tasks, node_id, self._peers.query[node_id].status())
+        except ElanusError as error:
+            self._events.info("placement.node_silent", node=node_id, error=error.message)
+            return
+        self.held[node_id] = {segment_id: LoadedSegment(size_bytes) for segment_id, size_bytes in status.sizes.items()}
+
+    async def release_strangers(self) -> None:
+        """Release what query nodes hold and nobody wants: loaded by a lead before, or let go while its node was away.
+        Called now and then; only what was a stranger the last time too is released, since what a node has just loaded
+        is a stranger until its answer is here. Waits until every loaded collection is served."""
+        strangers: set[tuple[int, int]] = set()
+        for node_id, node in list(self._peers.query.items()):
+            status = await self._peers.while_there(self._tasks, node_id, node.status())
+            strangers |= {(node_id, segment_id) for segment_id in status.segments}
+        strangers -= self._wanted()
+        if all(self._is_served(collection_id) for collection_id in self._catalog.loads):
+            for node_id in sorted({node_id for node_id, _ in strangers & self._strangers}):
+                here = strangers & self._strangers
+                await self._release_at(node_id, tuple(sorted(one for at, one in here if at == node_id)))
+        self._strangers = strangers
+
+    def _wanted(self) -> set[tuple[int, int]]:
+        """Nodes and segments that were asked for, or are yet to be released."""
+        wanted = {
+            (node_id, segment_id)
+            for node_id, segments in self.held.items()
+            for segment_id, held in segments.items()
+            if held.entry is not None
+        }
+        for state in self.shards.values():
+            wanted |= {(node_id, segment_id) for segment_id, node_id in state.asked | state.surplus}
+        return wanted
+
+    def _is_served(self, collection_id: int) -> bool:
+        known = self._catalog.collections.get(collection_id)
+        states = [self.shards.get(vchannel) for vchannel in (() if known is None else known.record.vchannels)]
+        return all(state is not None and state.served_version >= 0 for state in states)
+
+    async def shard(self, vchannel: str) -> ShardState | None:
+        """The shard with its newest committed manifest; None when it is gone or dropped."""
+        return self._seen(vchannel, await self._manifests.read(vchannel))
+
+    async def shard_as_seen(self, vchannel: str) -> ShardState | None:
+        """The same by the newest manifest that this process has seen, without asking the meta store if there is one.
+        For callers that run again when there is a newer one."""
+        return self._seen(vchannel, self._manifests.recent.newest(vchannel) or await self._manifests.read(vchannel))
+
+    def _seen(self, vchannel: str, head: Head | None) -> ShardState | None:
+        if head is None or head.pointer.record.dropped:
+            return None
+        state = self.shards.get(vchannel)
+        if state is None:
+            state = self.shards[vchannel] = ShardState(head.manifest, head.pointer.record)
+        state.manifest, state.pointer = head.manifest, head.pointer.record
+        return state
+
+    # --- what others ask --------------------------------------------------------------------------------------------
+    async def growing_partitions(self, vchannel: str) -> Set[int]:
+        """Partitions with rows that are not sealed yet, as the shard's owner says."""
+        status: ShardStatus = await self._owners.ask(pchannel_of(vchannel), lambda node: node.status(vchannel))
+        return set(status.row_counts)
+
+    async def mark_log(self, vchannel: str, schema_version: int) -> int:
+        """The timestamp of an empty record that stands in the shard's log from now on: everything that is written later
+        has a higher one."""
+        empty = ShardWrite(vchannel=vchannel, schema_version=schema_version)
+        reply: WriteReply = await self._owners.ask(pchannel_of(vchannel), lambda owner: owner.write(empty))
+        return reply.timestamp
+
+    def forget_delegator(self, vchannel: str, node_id: int) -> None:
+        """A node serves the shard from now on, and does not know what, or no longer."""
+        state = self.shards.get(vchannel)
+        if state is not None:
+            state.targets.pop(node_id, None)
+            if (node_id,) == self._owners.delegators(pchannel_of(vchannel))[:1]:
+                state.served_version = -1
+
+    def serving_followers(self, vchannel: str, followers: Sequence[int]) -> tuple[int, ...]:
+        """Those that were told to serve the shard."""
+        state = self.shards.get(vchannel)
+        return () if state is None else tuple(one for one in followers if one in state.targets)
+
+    def is_read(self, vchannel: str, version: int) -> bool:
+        """Whether a view older than that of manifest `version` may still be read."""
+        state = self.shards.get(vchannel)
+        return (
+            state is not None and state.served_version >= 0 and (state.served_version < version or bool(state.surplus))
+        )
+
+    def expect(self, collection_id: int) -> None:
+        """What is to be served of a collection has changed: its progress starts anew."""
+        self._expected.add(collection_id)
+        self._progress[collection_id] = (0, 1)
+
+    def percentage(self, collection: Collection) -> int:
+        """How much of a loaded collection is being served, 0..100."""
+        done, wanted = self._progress.get(collection.collection_id, (0, 1))
+        states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
+        served = all(state is not None and state.served_version >= 0 for state in states)
+        if served and collection.collection_id not in self._expected:
+            return 100
+        return min(99, 100 * done // max(1, wanted))
+
+    def replicas(self, collection: Collection, load: LoadRecord) -> Replicas:
+        """Those that there are to be, with their nodes as of now. While none of their resource groups has a node, the
+        segments stay where they lie: to transfer replicas, or to empty a group, fails no read."""
+        members = {name: self._node_groups.nodes_of(name) for name in load.group_of_each}
+        before = self._replicas.get(load.collection_id, ())
+        if not before and load.replica_count > 1:
+            before = replicas_by_holders(self._holders(collection), load.group_of_each, members)
+        replicas = plan_replicas(before, load.group_of_each, members)
+        if any(one.nodes for one in replicas):
+            return replicas
+        holding = {node_id for nodes in self._holders(collection) for node_id in nodes}
+        return (replicas[0]._replace(nodes=tuple(sorted(holding))), *replicas[1:])
+
+    def _holders(self, collection: Collection) -> list[list[int]]:
+        """For each segment of the collection, the nodes that hold it."""
+        states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
+        return [
+            [node_id for node_id, held in self.held.items() if entry.segment_id in held]
+            for state in states
+            if state is not None
+            for entry in state.manifest.segments
+        ]
+
+    async def check_memory(self, collection: Collection, load: LoadRecord) -> None:
+        """MemoryLimitError when what is to be loaded, and is not yet, takes more memory than the query nodes of a
+        resource group have left. Where there is none now, nobody knows: what is asked for is loaded by those that come.
+        A collection that is loaded may outgrow them later, and is served on: what is mapped is given back."""
+        entries: list[SegmentEntry] = []
+        for vchannel in collection.vchannels:
+            state = await self.shard(vchannel)
+            entries += [] if state is None else entries_to_load(state.manifest, load)
+        for name, count in Counter(load.group_of_each).items():
+            nodes = [node_id for node_id in self._node_groups.nodes_of(name) if node_id in self._peers.query]
+            wanted = 0
+            for entry in entries:
+                there = sum(entry.segment_id in self.held.get(node_id, {}) for node_id in nodes)
+                wanted += footprint(entry) * max(0, count - there)
+            if wanted:
+                await self._check_room(nodes, wanted)
+
+    async def _check_room(self, nodes: Sequence[int], wanted: int) -> None:
+        statuses = [
+            await self._peers.while_there(self._tasks, node_id, self._node(node_id).status()) for node_id in nodes
+        ]
+        if not statuses or any(not status.memory_bytes_max for status in statuses):
+            return
+        limit = sum(status.memory_bytes_max for status in statuses)
+        predicted = wanted + sum(status.memory_bytes for status in statuses)
+        if predicted > limit:
+            raise MemoryLimitError(predicted, limit)
+
+    # --- the step ---------------------------------------------------------------------------------------------------
+    async def reconcile(self, collection: Collection, load: LoadRecord | None) -> bool:
+        """Bring one collection's shards to what the catalog wants; whether nothing is left to do."""
+        self._forget_gone()
+        if load is None or collection.state is not CollectionState.CREATED:
+            await self._unload(collection)
+            return True
+        for vchannel in collection.vchannels:
+            await self.shard_as_seen(vchannel)
+        replicas = self._replicas[collection.collection_id] = self.replicas(collection, load)
+        groups = tuple(one.nodes for one in replicas if one.nodes)
+        settled = True
+        for vchannel in collection.vchannels:
+            state = await self.shard_as_seen(vchannel)
+            if state is not None:
+                settled &= await self._serve(collection, load, state, groups)
+        if self._catalog.loads.get(collection.collection_id) is not None:
+            self._expected.discard(collection.collection_id)
+        return settled
+
+    def _forget_gone(self) -> None:
+        for node_id in [node_id for node_id in self.held if node_id not in self._peers.query]:
+            del self.held[node_id]
+
+    async def _serve(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
+        manifest = state.manifest
+        delegators = self._owners.delegators(pchannel_of(manifest.vchannel))
+        if not delegators:
+            raise UnavailableError(f"{manifest.vchannel} has no owner now")
+        if delegators[0] not in state.targets:
+            await self._set_target(state, delegators[0], ShardTarget(manifest=manifest, loaded=True, ready=False))
+        wanted = entries_to_load(manifest, load)
+        if wanted and not groups:
+            raise UnavailableError(f"there is no query node now in {', '.join(sorted(set(load.group_of_each)))}")
+        others = [
+            entry
+            for vchannel in collection.vchannels
+            if vchannel != manifest.vchannel and vchannel in self.shards
+            for entry in entries_to_load(self.shards[vchannel].manifest, load)
+        ]
+        places = self._plan(state, wanted, others, groups)
+        asked = {(segment_id, node_id) for segment_id, nodes in places.items() for node_id in nodes}
+        state.asked |= asked
+        await self._load_all(collection, manifest, wanted, places)
+        target = ShardTarget(
+            manifest=manifest,
+            loaded=True,
+            locations=places,
+            partition_ids=load.partition_ids,
+            coordinator_term=self.term,
+        )
+        for node_id in delegators:
+            if state.targets.get(node_id) != target:
+                await self._set_target(state, node_id, target)
+        before, state.locations = state.locations, places
+        state.served_version = manifest.version
+        state.surplus |= state.asked - asked
+        state.asked = asked
+        # Where some have moved, others may have to.
+        has_moved = any(places.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
+        return await self._release(state) and not has_moved
+
+    def _plan(
+        self, state: ShardState, wanted: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
+    ) -> SegmentNodes:
+        """`others`: segments of the collection's other shards."""
+        if all(len(group) == 1 for group in groups):
+            return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in wanted}
+        # Where reads look for a segment comes first: one that has moved is held where it was, too, until no read is.
+        current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*wanted, *others)}
+        loads = dict(self._coming)
+        for node_id, segments in self.held.items():
+            loads[node_id] = loads.get(node_id, 0) + sum(one.weight for one in segments.values())
+            for segment_id in current.keys() & segments.keys():
+                current[segment_id].append(node_id)
+        leaving = {pair for one in self.shards.values() for pair in one.surplus}
+        leaving |= {(one, node_id) for one, nodes in state.locations.items() if one not in current for node_id in nodes}
+        for segment_id, node_id in leaving:
+            held = self.held.get(node_id, {}).get(segment_id)
+            loads[node_id] = loads.get(node_id, 0) - (0 if held is None else held.weight)
+        return plan_places(
+            {entry.segment_id: entry.size_bytes for entry in wanted},
+            current,
+            groups,
+            loads,
+            others={entry.segment_id: entry.size_bytes for entry in others},
+            rooms={one: self._peers.records[one].capacity for one in self._peers.query if one in self._peers.records},
+        )
+
+    async def _load_all(
+        self, collection: Collection, manifest: Manifest, wanted: Sequence[SegmentEntry], places: SegmentNodes
+    ) -> None:
+        """Every segment on its nodes, brought up to this manifest's indexes and deletes; nodes work side by side."""
+        by_node: dict[int, list[SegmentEntry]] = {}
+        for entry in wanted:
+            for node_id in places[entry.segment_id]:
+                if self.held.get(node_id, {}).get(entry.segment_id) != _held(entry, manifest):
+                    by_node.setdefault(node_id, []).append(entry)
+        total = max(1, sum(len(nodes) for nodes in places.values()))
+        missing = sum(len(entries) for entries in by_node.values())
+        self._progress[collection.collection_id] = (total - missing, total)
+
+        async def load(node_id: int, entries: Sequence[SegmentEntry]) -> None:
+            for start in range(0, len(entries), LOAD_BATCH_MAX):
+                batch = tuple(entries[start : start + LOAD_BATCH_MAX])
+                order = SegmentLoad(
+                    schema=collection.schema,
+                    manifest=msgspec.structs.replace(manifest, segments=batch),
+                    in_memory=tuple(index.index_id for index in collection.indexes if not index.is_mapped),
+                    in_memory_fields=fields_in_memory(collection),
+                    metrics=searched_metrics(collection),
+                    field_warmup=field_warmup(collection),
+                    index_warmup=index_warmup(collection),
+                    coordinator_term=self.term,
+                )
+                await self._peers.while_there(self._tasks, node_id, self._node(node_id).load(order))
+                held = self.held.setdefault(node_id, {})
+                held.update({entry.segment_id: _held(entry, manifest) for entry in batch})
+                done, all_ = self._progress.get(collection.collection_id, (0, total))
+                self._progress[collection.collection_id] = (done + len(batch), all_)
+
+        with self._counted(by_node):
+            await gather_all([load(node_id, entries) for node_id, entries in by_node.items()])
+
+    @contextmanager
+    def _counted(self, by_node: Mapping[int, Sequence[SegmentEntry]]) -> Iterator[None]:
+        """Others that plan meanwhile see what is on its way to a node."""
+        new = {
+            node_id: sum(
+                LoadedSegment(entry.size_bytes).weight
+                for entry in entries
+                if entry.segment_id not in self.held.get(node_id, {})
+            )
+            for node_id, entries in by_node.items()
+        }
+        for node_id, weight in new.items():
+            self._coming[node_id] = self._coming.get(node_id, 0) + weight
+        try:
+            yield
+        finally:
+            for node_id, weight in new.items():
+                self._coming[node_id] -= weight
+
+    def _node(self, node_id: int) -> Query:
+        node = self._peers.query.get(node_id)
+        if node is None:
+            raise UnavailableError(f"node {node_id} has left")
+        return node
+
+    async def _set_target(self, state: ShardState, node_id: int, target: ShardTarget) -> None:
+        vchannel = target.manifest.vchannel
+        ordered = msgspec.structs.replace(target, coordinator_term=self.term)
+        try:
+            await self._owners.ask_node(node_id, lambda node: node.set_target(ordered))
+        except ChannelNotAvailableError:
+            self._owners.lost_follower(pchannel_of(vchannel), node_id)
+            raise
+        state.targets[node_id] = ordered
+
+    # --- letting go -------------------------------------------------------------------------------------------------
+    async def _release(self, state: ShardState) -> bool:
+        """Release what was surplus before this round, unless an old view is still read; False when some is left."""
+        if not state.surplus:
+            return True
+        vchannel = state.manifest.vchannel
+        for node_id in self._owners.delegators(pchannel_of(vchannel)):
+            status: ShardStatus = await self._owners.ask_node(node_id, lambda node: node.status(vchannel))
+            if 0 <= status.pinned_version < state.served_version:
+                return False
+        for segment_id, node_id in sorted(state.surplus):
+            if node_id not in state.locations.get(segment_id, ()):
+                await self._release_at(node_id, (segment_id,))
+            state.surplus.discard((segment_id, node_id))
+        return True
+
+    async def _release_at(self, node_id: int, segment_ids: tuple[int, ...]) -> None:
+        node = self._peers.query.get(node_id)
+        if node is not None:
+            await self._peers.while_there(self._tasks, node_id, node.release(segment_ids, self.term))
+        for segment_id in segment_ids:
+            self.held.get(node_id, {}).pop(segment_id, None)
+
+    async def _unload(self, collection: Collection) -> None:
+        self._progress.pop(collection.collection_id, None)
+        self._replicas.pop(collection.collection_id, None)
+        for vchannel in collection.vchannels:
+            state = self.shards.get(vchannel)
+            if state is None:
+                continue
+            if collection.state is CollectionState.CREATED:
+                for node_id in list(state.targets):
+                    if node_id in self._owners.delegators(pchannel_of(vchannel)):
+                        await self._set_target(state, node_id, ShardTarget(manifest=state.manifest, loaded=False))
+            state.targets.clear()
+            state.served_version = -1
+            asked = state.asked | state.surplus
+            segments = {segment_id for segment_id, _ in asked}
+            for node_id in sorted({*self.held, *(one for _, one in asked)}):
+                held = segments & self.held.get(node_id, {}).keys()
+                here = tuple(sorted(held | {segment_id for segment_id, one in asked if one == node_id}))
+                if here:
+                    await self._release_at(node_id, here)
+            state.locations = {}
+            state.asked.clear()
+            state.surplus.clear()
+            if collection.state is not CollectionState.CREATED:
+                del self.shards[vchannel]
+
+
+def entries_to_load(manifest: Manifest, load: LoadRecord) -> list[SegmentEntry]:
+    """The shard's segments in the partitions that are loaded."""
+    chosen = load.partition_ids
+    return [entry for entry in manifest.segments if chosen is None or entry.partition_id in chosen]
+
+
+def _held(entry: SegmentEntry, manifest: Manifest) -> LoadedSegment:
+    """A segment that was loaded by the entry in this manifest."""
+    return LoadedSegment(entry.size_bytes, entry, manifest.flushed_through)
+
+
+def fields_in_memory(collection: Collection) -> tuple[int, ...]:
+    """Vector fields whose columns are not to be mapped. `mmap.enabled` of the index that scans them, of the field or of
+    the collection says so, the first that there is."""
+    scanning = {
+        index.field_id: index.params
+        for index in collection.indexes
+        for field in collection.schema.vector_fields
+        if index.field_id == field.field_id and MMAP in index.params and not _needs_file(index, field, unknown=True)
+    }
+    return tuple(
+        field.field_id
+        for field in collection.schema.vector_fields
+        if not is_mapped({**collection.properties, **field.type_params, **scanning.get(field.field_id, {})})
+    )
+
+
+def field_warmup(collection: Collection) -> dict[int, Warmup]:
+    """When each field's data come near. Those that an index scans are that index's."""
+    vectors = {one.field_id: one for one in collection.schema.vector_fields}
+    found: dict[int, Warmup] = {}
+    for one in collection.schema.fields:
+        key = "warmup.vectorField" if one.field_id in vectors else "warmup.scalarField"
+        found[one.field_id] = warmup_of(one.type_params, key, collection.properties)
+    for index in collection.indexes:
+        if index.field_id in vectors and not _needs_file(index, vectors[index.field_id], unknown=True):
+            found[index.field_id] = warmup_of(index.params, "warmup.vectorIndex", collection.properties)
+    return found
+
+
+def index_warmup(collection: Collection) -> dict[int, Warmup]:
+    """When the file of each index comes near."""
+    vectors = {field.field_id for field in collection.schema.vector_fields}
+    return {
+        index.index_id: warmup_of(
+            index.params,
+            "warmup.vectorIndex" if index.field_id in vectors else "warmup.scalarIndex",
+            collection.properties,
+        )
+        for index in collection.indexes
+    }
+
+
+def searched_metrics(collection: Collection) -> dict[int, str]:
+    """By vector field that is to have an index, the metric by which it is searched."""
+    fields = {field.field_id: field for field in collection.schema.vector_fields}
+    return {
+        index.field_id: index.metric_type
+        for index in collection.indexes
+        if index.field_id in fields and _needs_file(index, fields[index.field_id], unknown=False)
+    }
+
+
+def _needs_file(index: IndexDefinition, field: FieldSchema, *, unknown: bool) -> bool:
+    """Whether the index is built into files; `unknown` where the package of its type is gone, which ends nothing."""
+    try:
+        return resolve(index.params, field).needs_file
+    except IndexParameterError:
+        return unknown

@@ -1,0 +1,1 @@
+"""Distributes rate limits, disk quotas and the RBAC policy to the proxies."""

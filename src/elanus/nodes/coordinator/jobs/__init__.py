@@ -1,0 +1,1 @@
+"""Background jobs: index builds, compaction, imports and garbage collection."""

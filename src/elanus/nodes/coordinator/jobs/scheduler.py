@@ -1,0 +1,600 @@
+"""Background work: compaction and index building, run at data nodes, committed as manifest edits.
+
+A collection that changed is looked at: `maintenance` says what each shard wants, and what can begin becomes a task of
+its own, which waits for a data node and is forgotten when it ends. So nothing waits for a long build but a merge that
+would replace its segment, and that only where nobody has asked for it. When a task ends, its collection is looked at
+again.
+
+A task is idempotent and invisible until its commit; when its inputs have changed meanwhile the commit is refused and
+the shard is simply looked at again. Where rows have a time to live, a collection is looked at when half of a segment
+has outlived it. Small merges wait until a shard has been calm for `CALM_S`, and builds on segments that a merge would
+replace wait with them.
+
+A merged segment gets its indexes before it replaces its inputs, which answer until then: what was searched through an
+index is never scanned again. Deletes that come meanwhile stay in the manifest, since the new segment says up to where
+they are folded in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine, Sequence, Set
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from elanus.base.errors import PASSING, ElanusError, TooLargeError, check
+from elanus.base.limits import MIB
+from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.periodic import Loop, Pace
+from elanus.index.errors import IndexBuildError
+from elanus.meta.catalog import elected
+from elanus.meta.manifests import Refused, ShardEdit
+from elanus.meta.records import Collection, CollectionState
+from elanus.model.errors import BadParameterError
+from elanus.model.index import IndexDefinition
+from elanus.model.requests import CompactionState, CompactRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import IndexFile, Manifest, SegmentEntry
+from elanus.model.timestamp import compose, physical_ms
+from elanus.model.ttl import expire_before, expiry_of_rows, ttl_ms
+from elanus.model.types import CompactionStatus
+from elanus.nodes.coordinator.allocators import IdAllocator
+from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.jobs.clustering_compaction import order_by, plan_pass
+from elanus.nodes.coordinator.jobs.compaction_policy import (
+    INDEX_ROWS_MIN,
+    CompactionPolicy,
+    Defined,
+    add_index,
+    bytes_allowed,
+    drop_files,
+    expiry_of,
+    has_dropped,
+    may_await_its_like,
+    merged_soon,
+    needs_index,
+    plan_builds,
+    plan_compactions,
+    plan_rewrites,
+    replace_segments,
+    row_expiry_of,
+    unfolded,
+    without_segments,
+)
+from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
+from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.protocols.contracts import CompactTask, Data
+from elanus.nodes.task_cost import build_s, merge_s
+
+CALM_S: Final = 1.0
+RETRY_S: Final = 1.0
+NO_ROOM_S: Final = 60.0
+"""Between two tries of what no data node has the memory for, in whatever parts."""
+LOOKS_MAX: Final = 8
+"""Collections that are looked at at the same time."""
+TASKS_MAX: Final = 4096
+"""With so many tasks, nearly all of which wait for a data node, no further collection is looked at."""
+SEGMENTS_ASKED_MAX: Final = 1024
+"""A compaction asked for by hand makes no more of them."""
+BUILD_FAILURES_MAX: Final = 1024
+"""One that is forgotten is tried again."""
+
+
+class BackgroundLimits(msgspec.Struct, frozen=True):
+    """`segment_bytes_max`: no merge makes a larger segment. `retention_ms`: how long deleted rows stay readable for
+    reads at an older timestamp. `compacts`: whether compaction starts by itself. `merge_count_min` small segments are
+    merged at once, two when the shard is calm. `deleted_ratio_min`: a segment with that share of deletes is rewritten.
+    `index_rows_min`: smaller segments get no index."""
+
+    segment_bytes_max: int
+    retention_ms: int
+    compacts: bool = True
+    merge_count_min: int = 4
+    deleted_ratio_min: float = 0.2
+    index_rows_min: int = INDEX_ROWS_MIN
+
+
+@dataclass(slots=True, eq=False)
+class _Task:
+    """A build of an index, or a merge (`index_id` 0), from the moment it is wanted. `is_running`: a node has it."""
+
+    segment_ids: frozenset[int]
+    index_id: int = 0
+    is_running: bool = False
+    retry_s: float = RETRY_S
+
+
+class _Merged(NamedTuple):
+    """What a data node has made of a merge's inputs, or of those that were left."""
+
+    inputs: tuple[SegmentEntry, ...]
+    outputs: tuple[SegmentEntry, ...]
+    purge_before: int
+
+
+_Wanted = tuple[SegmentEntry, IndexDefinition]
+"""An index that a segment should have."""
+
+
+class Background:
+    """See the module's head."""
+
+    def __init__(
+        self,
+        ground: Surroundings,
+        catalog: Catalog,
+        placement: Placement,
+        ids: IdAllocator,
+        workers: Workers,
+        limits: BackgroundLimits,
+    ) -> None:
+        self._doors = ground.doors
+        self._manifests = ground.manifests
+        self._events = ground.events
+        self._catalog = catalog
+        self._placement = placement
+        self._ids = ids
+        self._guard = elected(placement.term)
+        self._workers = workers
+        self._looking: set[int] = set()
+        self._tasks: dict[int, list[_Task]] = {}
+        self._limits = limits
+        self._merged_bytes_max = limits.segment_bytes_max
+        """Of merges that nobody asked for; less once no data node had the memory for one, or for an index."""
+        self._dirty: dict[int, float] = {}
+        self._expiries: dict[int, float] = {}
+        self._loop = Loop(ground.doors, "background work", self._begin_looks, Pace(), ground.events)
+        self._compactions = Compactions(limits.segment_bytes_max)
+        self._failures: dict[tuple[int, int], str] = {}
+
+    def start(self) -> None:
+        """Begin to work."""
+        self._loop.start()
+
+    def works_on(self, collection_id: int) -> bool:
+        """Whether a data node may be at work on the collection."""
+        return any(task.is_running for task in self._tasks.get(collection_id, ()))
+
+    def mark(self, collection_id: int) -> None:
+        """The collection has changed; look at it."""
+        self._dirty[collection_id] = self._doors.clock.monotonic_s()
+        self._loop.wake()
+
+    # --- the loop ---------------------------------------------------------------------------------------------------
+    async def _begin_looks(self) -> None:
+        while idle := [one for one in self._dirty if one not in self._looking]:
+            if len(self._looking) >= LOOKS_MAX or sum(map(len, self._tasks.values())) >= TASKS_MAX:
+                break
+            collection_id = min(idle, key=lambda one: self._dirty[one])
+            marked_s = self._dirty.pop(collection_id)
+            self._looking.add(collection_id)
+            self._doors.tasks.spawn(self._look(collection_id, marked_s), name="background look")
+
+    async def _look(self, collection_id: int, marked_s: float) -> None:
+        """Begin what the collection wants, and look again later where something waits."""
+        calm, again = self._doors.clock.monotonic_s() - marked_s >= CALM_S, False
+        try:
+            collection = self._existing(collection_id)
+            if collection is None:
+                self._compactions.forget(collection_id)
+                return
+            for vchannel in collection.vchannels:
+                try:
+                    with contained(self._doors.tasks, f"background look at {vchannel}"):
+                        again |= await self._look_at_shard(collection, vchannel, calm)
+                except ElanusError as error:
+                    again |= self._failed(collection_id, vchannel, error)
+        finally:
+            self._looking.discard(collection_id)
+            self._loop.wake()
+        if again:
+            self._mark_later(collection_id, marked_s)
+
+    def _failed(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
+        """Say so, unless the collection was dropped meanwhile, and its files with it; whether to try again."""
+        if self._existing(collection_id) is None:
+            return False
+        self._events.warning("background.task_failed", shard=vchannel, error=error.message)
+        return error.action in PASSING
+
+    def _existing(self, collection_id: int) -> Collection | None:
+        stored = self._catalog.collections.get(collection_id)
+        return None if stored is None or stored.record.state is not CollectionState.CREATED else stored.record
+
+    def _mark_later(self, collection_id: int, marked_s: float, wait_s: float = RETRY_S) -> None:
+        async def mark() -> None:
+            await self._doors.clock.sleep(wait_s)
+            self._dirty.setdefault(collection_id, marked_s)
+            self._loop.wake()
+
+        if collection_id not in self._dirty:
+            self._doors.tasks.spawn(mark(), name="background retry")
+
+    async def _look_at_shard(self, collection: Collection, vchannel: str, calm: bool) -> bool:
+        """Begin what a shard wants and can have now; whether to look again without a further change."""
+        state = await self._placement.shard_as_seen(vchannel)
+        if state is None:
+            return False
+        manifest = state.manifest
+        await self._drop_files(collection, manifest)
+        replaced, merges_wait = self._begin_merges(collection, manifest, calm)
+        builds_wait = await self._begin_builds(collection, without_segments(manifest, replaced))
+        return merges_wait or builds_wait
+
+    def _begin_merges(self, collection: Collection, manifest: Manifest, calm: bool) -> tuple[Set[int], bool]:
+        """The segments that merges will replace, now or soon; and whether one waits for the shard to be calm."""
+        tasks = self._tasks.get(collection.collection_id, ())
+        merging = [task.segment_ids for task in tasks if not task.index_id]
+        replaced = {segment_id for segment_ids in merging for segment_id in segment_ids}
+        for merge in self._compactions.waiting(collection.collection_id, manifest):
+            if replaced.isdisjoint(merge.segment_ids):
+                self._compactions.begin(collection.collection_id, merge)
+                self._begin_merge(collection, merge)
+            replaced |= merge.segment_ids
+        replaced |= self._compactions.in_passes(manifest)
+        if not self._limits.compacts:
+            return replaced, False
+        building = {segment_id for task in tasks if task.index_id for segment_id in task.segment_ids}
+        free = without_segments(manifest, replaced | building)
+        for inputs in plan_compactions(free, self._policy(collection, 2 if calm else self._limits.merge_count_min)):
+            bytes_max, clustered_by = bytes_allowed(inputs[0], self._merged_bytes_max), inputs[0].clustered_by
+            # Alone, one for which no data node had the memory goes in parts.
+            divides = len(inputs) == 1 and self._merged_bytes_max < self._limits.segment_bytes_max
+            merge = Merge(manifest.vchannel, inputs, bytes_max, clustered_by=clustered_by, divides=divides)
+            self._begin_merge(collection, merge)
+            merging.append(merge.segment_ids)
+            replaced |= merge.segment_ids
+        few = self._policy(collection, 2)
+        waits = bool(plan_compactions(without_segments(free, replaced), few))
+        replaced |= merged_soon(manifest, merging, few)
+        self._await_expiry(collection, without_segments(free, replaced))
+        return replaced, waits
+
+    async def _begin_builds(self, collection: Collection, manifest: Manifest) -> bool:
+        """Whether a build waits for rows that are growing."""
+        tasks = self._tasks.get(collection.collection_id, ())
+        building = {(segment_id, task.index_id) for task in tasks for segment_id in task.segment_ids}
+        lacking = self._lacking(collection, manifest.segments)
+        wanted = [one for one in lacking if (one[0].segment_id, one[1].index_id) not in building]
+        waiting = await self._awaiting_rows(collection, manifest.vchannel, wanted)
+        for entry, definition in wanted:
+            if (entry, definition) not in waiting:
+                self._begin_build(collection, manifest.vchannel, entry, definition)
+        return bool(waiting)
+
+    def _lacking(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[_Wanted]:
+        """Indexes to build, but for those that could not be built."""
+        found = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
+        return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
+
+    async def _awaiting_rows(self, collection: Collection, vchannel: str, wanted: Sequence[_Wanted]) -> list[_Wanted]:
+        """Those builds that should wait, as rows are growing whose segment will be merged with theirs."""
+        young = [one for one in wanted if self._may_wait(collection, *one)]
+        if not young:
+            return []
+        try:
+            growing = await self._placement.growing_partitions(vchannel)
+        except ElanusError:
+            return []  # Nobody owns the channel now, so that nobody writes to it.
+        return [one for one in young if one[0].partition_id in growing]
+
+    def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
+        age_s = (self._doors.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
+        lasts_s = build_s(entry, _field(collection, definition))
+        return self._limits.compacts and may_await_its_like(entry, self._merged_bytes_max, age_s, lasts_s)
+
+    def _policy(self, collection: Collection, merge_count_min: int) -> CompactionPolicy:
+        limits, purge_ms = self._limits, self._purge_ms()
+        return CompactionPolicy(
+            self._merged_bytes_max,
+            merge_count_min,
+            limits.deleted_ratio_min,
+            expire_before(ttl_ms(collection.properties), purge_ms),
+            tuple(field.field_id for field in collection.schema.fields if field.is_function_output),
+            expiry_of_rows(collection.properties, collection.schema, purge_ms),
+        )
+
+    # --- time to live -----------------------------------------------------------------------------------------------
+    def _purge_ms(self) -> int:
+        """What was gone by then leaves the files: no pinned read may see it any more."""
+        return max(0, self._doors.clock.now_ms() - self._limits.retention_ms)
+
+    def _await_expiry(self, collection: Collection, manifest: Manifest) -> None:
+        """Look at the collection again when the next of its segments has outlived its time."""
+        lifetime_ms, purged = ttl_ms(collection.properties), expiry_of_rows(collection.properties, collection.schema, 0)
+        first_ms = math.inf
+        if lifetime_ms:
+            first_ms = min((physical_ms(expiry_of(one)) + lifetime_ms for one in manifest.segments), default=math.inf)
+        elif purged is not None:
+            first_us = min((row_expiry_of(one, purged.field_id) for one in manifest.segments), default=math.inf)
+            first_ms = first_us / 1000
+        if math.isinf(first_ms):
+            return
+        wait_s = max(1.0, (first_ms - self._purge_ms()) / 1000 + 1)
+        due_s = self._doors.clock.monotonic_s() + wait_s
+        if due_s < self._expiries.get(collection.collection_id, float("inf")):
+            self._expiries[collection.collection_id] = due_s
+            self._doors.tasks.spawn(self._mark_at(collection.collection_id, due_s), name="expiry")
+
+    async def _mark_at(self, collection_id: int, due_s: float) -> None:
+        await self._doors.clock.sleep(max(0.0, due_s - self._doors.clock.monotonic_s()))
+        if self._expiries.get(collection_id) == due_s:
+            del self._expiries[collection_id]
+            self.mark(collection_id)
+
+    # --- tasks ------------------------------------------------------------------------------------------------------
+    def _begin(self, collection_id: int, vchannel: str, task: _Task, steps: Coroutine[Any, Any, None]) -> None:
+        async def take() -> None:
+            again = False
+            try:
+                with contained(self._doors.tasks, f"background task on {vchannel}"):
+                    await steps
+            except ElanusError as error:
+                again = self._failed(collection_id, vchannel, error)
+                if not again and not self._compactions.is_waiting(collection_id):
+                    return
+            finally:
+                self._tasks[collection_id].remove(task)
+                if not self._tasks[collection_id]:
+                    del self._tasks[collection_id]
+                self._loop.wake()
+            now_s = self._doors.clock.monotonic_s()
+            if again:
+                self._mark_later(collection_id, now_s, task.retry_s)
+            else:
+                self._dirty.setdefault(collection_id, now_s)
+
+        self._tasks.setdefault(collection_id, []).append(task)
+        self._doors.tasks.spawn(take(), name="background task")
+
+    async def _newest(self, collection_id: int, vchannel: str) -> tuple[Collection, Manifest] | None:
+        """What a task is begun with when a node has room for it, long after it was planned perhaps."""
+        collection = self._existing(collection_id)
+        state = None if collection is None else await self._placement.shard(vchannel)
+        return None if collection is None or state is None else (collection, state.manifest)
+
+    def _begin_build(
+        self, collection: Collection, vchannel: str, entry: SegmentEntry, definition: IndexDefinition
+    ) -> None:
+        task = _Task(frozenset((entry.segment_id,)), definition.index_id)
+        steps = self._build(task, collection, vchannel, entry, definition)
+        self._begin(collection.collection_id, vchannel, task, steps)
+
+    async def _build(
+        self, task: _Task, planned: Collection, vchannel: str, entry: SegmentEntry, definition: IndexDefinition
+    ) -> None:
+        def find(manifest: Manifest) -> SegmentEntry | None:
+            task.is_running = True
+            return manifest.segment(entry.segment_id)
+
+        try:
+            file = await self._built(planned, vchannel, entry, definition, find)
+        except TooLargeError as error:
+            # No data node has the memory: segments of half the size, or less, come in its place, and stay apart.
+            self._events.warning("segment.divided", shard=vchannel, segment=entry.segment_id, reason=error.message)
+            self._merged_bytes_max = min(self._merged_bytes_max, entry.size_bytes // 2 + 1)
+            bytes_max, clustered_by = self._merged_bytes_max, entry.clustered_by
+            self._begin_merge(planned, Merge(vchannel, (entry,), bytes_max, clustered_by=clustered_by, divides=True))
+            return
+        if file is not None:
+            await self._add_index(planned.collection_id, vchannel, entry.segment_id, file)
+
+    async def _built(
+        self,
+        planned: Collection,
+        vchannel: str,
+        entry: SegmentEntry,
+        definition: IndexDefinition,
+        find: Callable[[Manifest], SegmentEntry | None],
+    ) -> IndexFile | None:
+        """An index of a segment by a data node; None where it cannot be built, or is no longer wanted when a node has
+        room for it. `find` tells the segment's entry by then."""
+
+        async def newest() -> tuple[Collection, SegmentEntry] | None:
+            collection, manifest = await self._newest(planned.collection_id, vchannel) or (None, None)
+            found = None if manifest is None else find(manifest)
+            if collection is None or found is None or definition not in collection.built_indexes:
+                return None
+            return (collection, found) if self.needs_index(collection, found, definition) else None
+
+        try:
+            estimated_s = build_s(entry, _field(planned, definition))
+            return await self._workers.build(vchannel, estimated_s, definition, newest)
+        except IndexBuildError as error:
+            # The segment is searched without it; whoever asks for the index's state is told.
+            self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
+            return None
+
+    async def _add_index(self, collection_id: int, vchannel: str, segment_id: int, file: IndexFile) -> None:
+        definitions = self._definitions(collection_id)
+        if all(known.index_id != file.index_id for known in definitions):
+            self._workers.give_up(vchannel, (file.file,))
+            return
+        edit = ShardEdit(vchannel, add_index(segment_id, file, definitions))
+        outcome = await self._manifests.commit((edit,), (self._guard,))
+        if isinstance(outcome, Refused):
+            self._workers.give_up(vchannel, (file.file,))
+        self._events.info("index.built", shard=vchannel, segment=segment_id, refused=isinstance(outcome, Refused))
+
+    def _note_failure(self, vchannel: str, segment_id: int, index_id: int, reason: str) -> None:
+        self._events.warning("index.build_failed", shard=vchannel, segment=segment_id, error=reason)
+        self._failures[segment_id, index_id] = reason
+        while len(self._failures) > BUILD_FAILURES_MAX:
+            del self._failures[next(iter(self._failures))]
+
+    async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
+        """Files of indexes and vectors that were dropped leave the manifest, and so the nodes and the store."""
+        newest = self._existing(collection.collection_id) or collection
+        defined = Defined(newest.schema, newest.built_indexes)
+        if has_dropped(manifest, defined):
+            await self._manifests.commit((ShardEdit(manifest.vchannel, drop_files(defined)),), (self._guard,))
+
+    def _definitions(self, collection_id: int) -> tuple[IndexDefinition, ...]:
+        stored = self._catalog.collections.get(collection_id)
+        return () if stored is None else stored.record.built_indexes
+
+    def _begin_merge(self, collection: Collection, merge: Merge) -> None:
+        task = _Task(merge.segment_ids)
+        steps = self._merge(task, collection.collection_id, merge)
+        self._begin(collection.collection_id, merge.vchannel, task, steps)
+
+    async def _merge(self, task: _Task, collection_id: int, merge: Merge) -> None:
+        async def begin(node: Data, token: str) -> _Merged | None:
+            task.is_running = True
+            collection, manifest = await self._newest(collection_id, merge.vchannel) or (None, None)
+            if collection is None or manifest is None:
+                return None
+            left = merge.left(manifest)
+            if not left:
+                return None
+            return await self._merge_at(node, token, collection, manifest, merge._replace(inputs=left))
+
+        try:
+            merged = await self._workers.run(merge.vchannel, merge_s(merge.inputs), begin)
+            if merged is not None:
+                merged = await self._indexed(collection_id, merge, merged)
+                # Nobody takes them before it is noted of what they were made.
+                task.segment_ids |= {entry.segment_id for entry in merged.outputs}
+            outputs = () if merged is None else await self._replace(merge, merged)
+        except ElanusError as error:
+            self._compactions.failed(merge)
+            if isinstance(error, TooLargeError) and not merge.compaction_id:
+                task.retry_s = RETRY_S if merge.halved_bytes_max < merge.bytes_max else NO_ROOM_S
+                self._merged_bytes_max = min(self._merged_bytes_max, merge.halved_bytes_max)
+            raise
+        self._compactions.completed(merge, outputs)
+
+    async def _merge_at(
+        self, node: Data, token: str, collection: Collection, manifest: Manifest, merge: Merge
+    ) -> _Merged:
+        purge_ms = self._purge_ms()
+        ids = await self._ids.allocate(merge.output_count(merge.inputs))
+        task = CompactTask(
+            collection_id=collection.collection_id,
+            manifest=manifest,
+            inputs=tuple(entry.segment_id for entry in merge.inputs),
+            output_ids=tuple(range(ids.first, ids.end)),
+            schema=collection.schema,
+            purge_before=compose(purge_ms),
+            expire_before=expire_before(ttl_ms(collection.properties), purge_ms),
+            expiry=expiry_of_rows(collection.properties, collection.schema, purge_ms),
+            token=token,
+            clustered_by=merge.clustered_by,
+            cells=merge.cells,
+        )
+        return _Merged(merge.inputs, await node.compact(task), task.purge_before)
+
+    async def _indexed(self, collection_id: int, merge: Merge, merged: _Merged) -> _Merged:
+        """The merged segments with their indexes; without them where they will be merged again soon, unless the inputs
+        had some, and where they will be dealt out again. What cannot be built now is built once the segments stand in
+        the manifest."""
+        vchannel = merge.vchannel
+        collection, manifest = await self._newest(collection_id, vchannel) or (None, None)
+        if collection is None or manifest is None:
+            return merged
+        passing = self._compactions.made_again(merge, merged.outputs, manifest)
+        wanted = self._lacking(collection, [entry for entry in merged.outputs if entry.segment_id not in passing])
+        if not any(entry.indexes for entry in merged.inputs):
+            waiting = await self._awaiting_rows(collection, vchannel, wanted)
+            wanted = [one for one in wanted if one not in waiting]
+
+        async def built(made: SegmentEntry, definition: IndexDefinition) -> IndexFile | None:
+            def find(manifest: Manifest) -> SegmentEntry | None:
+                return made if all(manifest.segment(entry.segment_id) for entry in merged.inputs) else None
+
+            try:
+                return await self._built(collection, vchannel, made, definition, find)
+            except ElanusError as error:
+                self._events.warning("background.task_failed", shard=vchannel, error=error.message)
+                return None
+
+        files = await asyncio.gather(*(built(made, definition) for made, definition in wanted))
+        found = [(made.segment_id, file) for (made, _), file in zip(wanted, files, strict=True) if file is not None]
+        outputs = tuple(
+            msgspec.structs.replace(made, indexes=tuple(file for owner, file in found if owner == made.segment_id))
+            for made in merged.outputs
+        )
+        return merged._replace(outputs=outputs)
+
+    async def _replace(self, merge: Merge, merged: _Merged) -> tuple[SegmentEntry, ...]:
+        """Commit a merge; the new segments, none where the inputs are gone."""
+        bytes_max = merge.bytes_max if merge.bytes_max < self._limits.segment_bytes_max else 0
+        outputs = tuple(msgspec.structs.replace(entry, bytes_max=bytes_max) for entry in merged.outputs)
+        edit = ShardEdit(merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before))
+        outcome = await self._manifests.commit((edit,), (self._guard,))
+        if isinstance(outcome, Refused):
+            files = [file for entry in outputs for file in (entry.scalars, *(index.file for index in entry.indexes))]
+            self._workers.give_up(merge.vchannel, files)
+            return ()
+        self._events.info("segments.compacted", shard=merge.vchannel, inputs=len(merged.inputs), outputs=len(outputs))
+        return outputs
+
+    def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
+        """Whether this segment should have a file of this index and has none that can be read."""
+        return needs_index(entry, definition, collection.schema, self._limits.index_rows_min)
+
+    def build_failure(self, segment_id: int, index_id: int) -> str:
+        """Why an index could not be built; empty where nothing failed. Tried again after a start."""
+        return self._failures.get((segment_id, index_id), "")
+
+    # --- manual compaction ------------------------------------------------------------------------------------------
+    async def compact(
+        self, collection: Collection, compaction_id: int, asked: CompactRequest, key: FieldSchema | None
+    ) -> int:
+        """Plan to rewrite all segments, or to deal out all rows anew by a key; the number of merges planned."""
+        bytes_max = min(asked.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
+        merges: list[Merge] = []
+        for vchannel in collection.vchannels:
+            state = await self._placement.shard(vchannel)
+            if state is None:
+                continue
+            cells = None
+            if key is not None:
+                manifest, largest = state.manifest, self._limits.segment_bytes_max
+                order = await self._doors.compute.run_background(order_by, key, manifest, largest, compaction_id)
+                plans, cells = plan_pass(manifest, order, largest), order.cells
+            elif asked.deletes_only:
+                plans = [(entry,) for entry in state.manifest.segments if unfolded(entry, state.manifest)]
+            else:
+                tasks = self._tasks.get(collection.collection_id, ())
+                merging = [task.segment_ids for task in tasks if not task.index_id]
+                plans = plan_rewrites(state.manifest, self._limits.segment_bytes_max, merging)
+            clustered_by = 0 if key is None else key.field_id
+            like = Merge(vchannel, (), bytes_max, compaction_id, clustered_by, divides=True, cells=cells)
+            merges += [
+                like._replace(inputs=inputs, clustered_by=clustered_by or inputs[0].clustered_by) for inputs in plans
+            ]
+        size = sum(entry.size_bytes for merge in merges for entry in merge.inputs)
+        if bytes_max < self._limits.segment_bytes_max and size // bytes_max > SEGMENTS_ASKED_MAX:
+            least = -(-size // SEGMENTS_ASKED_MAX) // MIB + 1
+            raise BadParameterError(
+                f"target_size makes more than {SEGMENTS_ASKED_MAX} segments; take at least {least} MB"
+            )
+        if merges:
+            self._compactions.add(collection.collection_id, compaction_id, merges, clusters=key is not None)
+            self.mark(collection.collection_id)
+        return len(merges)
+
+    def compaction_state(self, compaction_id: int) -> CompactionState:
+        """Progress of a manual compaction; completed where nothing is known of it."""
+        return self._compactions.state(compaction_id)
+
+    def compaction_tasks(self, collection: Collection) -> CompactionState:
+        """See `contracts.Definitions`."""
+        executing = sum(not task.index_id for task in self._tasks.get(collection.collection_id, ()))
+        goes_on = executing or self._compactions.is_waiting(collection.collection_id)
+        merges = self._compactions.ended(collection.vchannels)
+        status = CompactionStatus.EXECUTING if goes_on else CompactionStatus.COMPLETED
+        return CompactionState(status, executing, len(merges), merges=merges)
+
+
+def _field(collection: Collection, definition: IndexDefinition) -> FieldSchema:
+    field = collection.schema.field_by_id(definition.field_id)
+    check(field is not None, f"no field {definition.field_id}")
+    assert field is not None
+    return field

@@ -1,0 +1,1 @@
+"""The catalog and crash-safe DDL on it."""

@@ -1,0 +1,544 @@
+"""DDL that concerns shards: intent, a record in every shard's log, catalog commit with the intent's end, answer.
+
+Each step is idempotent, so whoever is coordinator can replay an intent from its beginning: records carry the intent and
+its id, the commit compares what it replaces, and an intent that is gone has been committed. One intent is open at a
+time: a step that fails for now (a log that is being opened again, a full disk) is repeated until it succeeds, and
+nothing else is changed meanwhile.
+
+An intent that lies open while nobody carries it would be carried out by the next coordinator, on a catalog that it was
+not made for: a second partition of one name, of which a drop leaves one. So whoever cannot carry his intent to its end,
+or does not know whether it was written, begins nothing more and gives his lead up: the intent's transaction names his
+term, and in the next one it stands or never will.
+
+An intent that the next coordinator cannot carry to its end either must not keep it from serving all the rest. A
+creation or a change of the schema is taken back: what shards were told of it is undone. Any other is set aside: it is
+tried again by each later coordinator, and until then the collection can be dropped, and not be changed in its shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from elanus.access.grants import without_collection
+from elanus.base.errors import PASSING, Action, ElanusError, FencedError, OutcomeUnknownError, UnavailableError
+from elanus.base.limits import KIB, META_VALUE_BYTES_MAX
+from elanus.base.runtime.error_isolation import contained
+from elanus.meta.access import fetch_policy
+from elanus.meta.backup_manifest import CollectionMoment, decode_moment
+from elanus.meta.catalog import (
+    alter_schema,
+    combine,
+    create,
+    create_collection,
+    fetch,
+    fetch_all,
+    remove,
+    replace,
+    run,
+    tombstone,
+)
+from elanus.meta.manifests import Refused, ShardEdit
+from elanus.meta.records import (
+    INTENTS,
+    Alias,
+    Collection,
+    CollectionState,
+    Database,
+    Dropped,
+    Intent,
+    RestoreRecord,
+    RestoreState,
+    SchemaVersion,
+    ShardPointer,
+    encode,
+    restore_key,
+    shard_key,
+)
+from elanus.meta.store import TRANSACTION_BYTES_MAX, Compare, Transaction
+from elanus.model.channel import Position, pchannel_of
+from elanus.model.errors import BadParameterError, ChannelNotAvailableError, RequestError
+from elanus.model.schema import CollectionSchema
+from elanus.model.segment import Manifest
+from elanus.model.wal_records import ChangeKind, ShardChange
+from elanus.nodes.coordinator.backup.file_pins import ended
+from elanus.nodes.coordinator.balance.placement import Owners
+from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.coordinator.metadata.ddl_intents import (
+    AlterSchema,
+    Body,
+    CreateCollection,
+    CreatePartition,
+    DropCollection,
+    DropPartition,
+    RestoreCollections,
+    TruncateCollection,
+    collection_of,
+    decode_body,
+    encode_body,
+)
+from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.protocols.contracts import ShardTarget, Streaming
+from elanus.objects.checksums import read_verified
+
+RETRY_S: Final = 0.5
+DEFINITION_BYTES_MAX: Final = META_VALUE_BYTES_MAX - 16 * KIB
+"""Of a collection, so that later intents about it, such as its drop, find room for what they add."""
+CHANGE_BYTES_MAX: Final = TRANSACTION_BYTES_MAX - 64 * KIB
+"""Of a collection and its schema, which are stored in one transaction with the pointers of its shards."""
+
+
+class ShardDdl:
+    """Runs intents. `owners` are the streaming nodes that own pchannels."""
+
+    def __init__(
+        self,
+        ground: Surroundings,
+        catalog: Catalog,
+        guard: Compare,
+        owners: Owners,
+        definitions: DefinitionLog,
+        term: int,
+    ) -> None:
+        self._ground = ground
+        self._meta = ground.meta
+        self._catalog = catalog
+        self._guard = guard
+        self._owners = owners
+        self._definitions = definitions
+        self._term = term
+        self._manifests = ground.manifests
+        self._is_in_doubt = False
+        self._aside: dict[int, str] = {}
+        """Collections with an intent that cannot be carried to its end, and why."""
+
+    async def begin(self, intent_id: int, body: Body, also: Transaction | None = None) -> None:
+        """Write the intent, and `also` with it, and carry it to its end. UnavailableError once an intent is in doubt;
+        OutcomeUnknownError when the next coordinator will tell."""
+        if self._is_in_doubt:
+            raise UnavailableError("the coordinator gives its lead up")
+        reason = "" if isinstance(body, DropCollection) else self._aside.get(collection_of(body), "")
+        if reason:
+            raise RequestError(
+                f"an earlier change of the collection cannot be finished, it can only be dropped: {reason}"
+            )
+        intent = Intent(
+            intent_id=intent_id, kind=type(body).__name__, collection_id=collection_of(body), body=encode_body(body)
+        )
+        defined = await self._definitions.logged(also or Transaction())
+        try:
+            await run(self._meta, create(intent) + defined, (self._guard,))
+        except OutcomeUnknownError:
+            self.doubt()
+            raise
+        try:
+            await self._carry(intent)
+        except FencedError as error:
+            self.doubt()
+            raise OutcomeUnknownError(f"the next coordinator carries it on: {error.message}") from error
+        except ElanusError:
+            self.doubt()
+            raise
+
+    def doubt(self) -> None:
+        """Begin nothing more and give the lead up: nobody here knows what the catalog is."""
+        self._is_in_doubt = True
+        with suppress(UnavailableError):  # The lead has ended already.
+            self._ground.doors.tasks.spawn(_give_up(), name="give up the lead")
+
+    async def finish_all(self) -> None:
+        """Carry on whatever predecessors left, in order."""
+        for stored in await fetch_all(self._meta, Intent, INTENTS):
+            try:
+                await self._carry(stored.record)
+            except ElanusError as error:
+                if error.action is Action.FENCED:
+                    raise
+                await self._do_without(stored.record, error.message)
+
+    async def _carry(self, intent: Intent) -> None:
+        """To its end, however often that takes."""
+        is_first = True
+        while True:
+            try:
+                if not is_first:
+                    await self._catalog.refresh_collection(intent.collection_id)
+                with contained(self._ground.doors.tasks, f"{intent.kind} {intent.intent_id}"):
+                    return await self.finish(intent)
+            except ElanusError as error:
+                if error.action not in PASSING:
+                    raise
+                self._ground.events.warning("ddl.step_failed", intent=intent.kind, error=error.message)
+            is_first = False
+            await self._ground.doors.clock.sleep(RETRY_S)
+
+    async def finish(self, intent: Intent) -> None:
+        """Do all steps of an intent that are still to do."""
+        body = decode_body(intent)
+        if not isinstance(body, CreateCollection | RestoreCollections) and not self._is_there(body.collection_id):
+            await self._commit(intent, Transaction())  # Dropped since the intent was set aside.
+            return
+        match body:
+            case CreateCollection() as body:
+                await self._create_collection(intent, body)
+            case DropCollection() as body:
+                await self._drop_collection(intent, body)
+            case CreatePartition() as body:
+                await self._create_partition(intent, body)
+            case DropPartition() as body:
+                await self._drop_partition(intent, body)
+            case AlterSchema() as body:
+                await self._alter_schema(intent, body)
+            case TruncateCollection() as body:
+                await self._truncate(intent, body)
+            case RestoreCollections() as body:
+                await self._restore(intent, body)
+        await self._catalog.refresh_collection(intent.collection_id)
+
+    def _is_there(self, collection_id: int) -> bool:
+        known = self._catalog.collections.get(collection_id)
+        return known is not None and known.record.state is CollectionState.CREATED
+
+    # --- what cannot be carried -------------------------------------------------------------------------------------
+    async def _do_without(self, intent: Intent, reason: str) -> None:
+        """Take an intent back, or set it aside."""
+        events, fields = self._ground.events, {"intent": intent.kind, "collection": intent.collection_id}
+        try:
+            with contained(self._ground.doors.tasks, f"taking back {intent.kind} {intent.intent_id}"):
+                await self._catalog.refresh_collection(intent.collection_id)
+                if await self._take_back(intent):
+                    events.error("ddl.taken_back", **fields, error=reason)
+                    return
+        except ElanusError as error:
+            if error.action is Action.FENCED:
+                raise
+            reason = f"{reason}; nor taken back: {error.message}"
+        events.error("ddl.set_aside", **fields, error=reason)
+        if intent.collection_id:
+            self._aside[intent.collection_id] = reason
+
+    async def _take_back(self, intent: Intent) -> bool:
+        """Whether that is possible."""
+        match decode_body(intent):
+            case CreateCollection() as body:
+                await self._take_back_creation(intent, body.collection)
+            case CreatePartition():
+                await self._commit(intent, Transaction())  # Shards may know a number that nobody will name.
+            case AlterSchema() as body:
+                await self._take_back_schema(intent, body.schema)
+            case _:
+                return False
+        return True
+
+    async def _take_back_creation(self, intent: Intent, collection: Collection) -> None:
+        change = ShardChange(
+            vchannel="",
+            collection_id=collection.collection_id,
+            kind=ChangeKind.DROP,
+            intent_id=await self._definitions.next_number(),
+        )
+        for vchannel in collection.vchannels:
+            with suppress(ChannelNotAvailableError):  # It never heard of the collection.
+                await self._tell(msgspec.structs.replace(change, vchannel=vchannel))
+        await self._commit(intent, create(Dropped(collection_id=collection.collection_id)))
+
+    async def _take_back_schema(self, intent: Intent, schema: CollectionSchema) -> None:
+        """By another change, to what the catalog has: shards may know the newer schema, and rows of it."""
+        stored, known = await fetch(self._meta, Intent, intent.key), self._catalog.collections[intent.collection_id]
+        if stored is None:
+            return
+        before = msgspec.structs.replace(
+            known.record.schema, version=schema.version + 1, last_field_id=schema.next_field_id - 1
+        )
+        body = AlterSchema(intent.collection_id, before, known.record.updated_timestamp)
+        back = Intent(
+            intent_id=await self._definitions.next_number(),
+            kind=intent.kind,
+            collection_id=intent.collection_id,
+            body=encode_body(body),
+        )
+        logged = await self._definitions.logged(remove(stored), known.record.vchannels[0])
+        await run(self._meta, create(back) + logged, (self._guard,))
+        await self._carry(back)
+
+    # --- steps ------------------------------------------------------------------------------------------------------
+    async def _tell(self, change: ShardChange) -> Position:
+        """Have the owner of its shard log the change and apply it."""
+        return await self._owners.ask(
+            pchannel_of(change.vchannel), lambda owner: owner.apply_change(change, self._term)
+        )
+
+    async def _log(self, intent: Intent, vchannels: tuple[str, ...], change: ShardChange) -> list[Position]:
+        """The change in every shard's log."""
+
+        async def log(vchannel: str) -> Position:
+            return await self._tell(
+                msgspec.structs.replace(change, vchannel=vchannel, intent_id=intent.intent_id, intent=encode(intent))
+            )
+
+        return list(await asyncio.gather(*(log(vchannel) for vchannel in vchannels)))
+
+    async def _commit(self, intent: Intent, transaction: Transaction, vchannel: str = "") -> None:
+        stored = await fetch(self._meta, Intent, intent.key)
+        if stored is not None:
+            logged = await self._definitions.logged(combine((transaction, remove(stored))), vchannel)
+            await run(self._meta, logged, (self._guard,))
+
+    async def _create_collection(self, intent: Intent, body: CreateCollection) -> None:
+        collection = body.collection
+        positions = await self._log(intent, collection.vchannels, _creation(collection))
+        first = [
+            await self._manifests.write(
+                Manifest(
+                    vchannel=vchannel,
+                    collection_id=collection.collection_id,
+                    version=0,
+                    token="",
+                    term=position.term,
+                    flushed_through=position,
+                    intent_id=intent.intent_id,
+                )
+            )
+            for vchannel, position in zip(collection.vchannels, positions, strict=True)
+        ]
+        stored = await fetch(self._meta, Intent, intent.key)
+        if stored is not None:
+            pointers = [pointer for _, pointer in first]
+            transaction = create_collection(collection, pointers, stored)
+            logged = await self._definitions.logged(transaction, collection.vchannels[0])
+            await run(self._meta, logged, (self._guard,))
+        for manifest, _ in first:
+            target = ShardTarget(manifest=manifest, loaded=False, coordinator_term=self._term)
+            await self._owners.ask(pchannel_of(manifest.vchannel), partial(_set_target, target))
+
+    async def _restore(self, intent: Intent, body: RestoreCollections) -> None:
+        """Make what is not there yet, one collection after the other."""
+        ground = self._ground
+        data = await read_verified(ground.doors, ground.objects, body.file)
+        moment = decode_moment(data, body.file.key)
+        for database in moment.databases:
+            if await fetch(self._meta, Database, database.key) is None:
+                await self._define(create(database))
+        for one in moment.collections:
+            await self._restore_collection(intent, one, moment.timestamp)
+        stored = await fetch(self._meta, RestoreRecord, restore_key(body.restore_id))
+        if stored is not None:
+            done = ended(stored.record, RestoreState.DONE, ground.doors.clock.now_ms())
+            await self._commit(intent, replace(stored, done))
+
+    async def _restore_collection(self, intent: Intent, one: CollectionMoment, timestamp: int) -> None:
+        collection = one.collection
+        if await fetch(self._meta, Collection, collection.key) is None:
+            for pchannel in sorted({pchannel_of(vchannel) for vchannel in collection.vchannels}):
+                await self._pass_timestamp(pchannel, timestamp)
+            positions = await self._log(intent, collection.vchannels, _creation(collection))
+            first = [
+                await self._manifests.write(_restored(manifest, position, timestamp, intent.intent_id))
+                for manifest, position in zip(one.manifests, positions, strict=True)
+            ]
+            parts = [create_collection(collection, [pointer for _, pointer in first], None)]
+            if one.load is not None:
+                parts.append(create(one.load))
+            await self._define(combine(parts), collection.vchannels[0])
+        for name in one.aliases:
+            alias = Alias(database_id=collection.database_id, name=name, collection_id=collection.collection_id)
+            if await fetch(self._meta, Alias, alias.key) is None:
+                await self._define(create(alias), collection.vchannels[0])
+        for vchannel in collection.vchannels:
+            head = await self._manifests.read(vchannel)
+            if head is not None:
+                loaded = one.load is not None
+                target = ShardTarget(manifest=head.manifest, loaded=loaded, ready=False, coordinator_term=self._term)
+                await self._owners.ask(pchannel_of(vchannel), partial(_set_target, target))
+
+    async def _define(self, transaction: Transaction, vchannel: str = "") -> None:
+        await run(self._meta, await self._definitions.logged(transaction, vchannel), (self._guard,))
+
+    async def _pass_timestamp(self, pchannel: str, timestamp: int) -> None:
+        """Let records of the channel be newer than what is restored."""
+        await self._owners.ask(pchannel, lambda owner: owner.pass_timestamp(pchannel, timestamp))
+
+    async def _drop_collection(self, intent: Intent, body: DropCollection) -> None:
+        stored = self._catalog.collections[body.collection_id]
+        collection = stored.record
+        change = ShardChange(vchannel="", collection_id=collection.collection_id, kind=ChangeKind.DROP, intent_id=0)
+        await self._log(intent, collection.vchannels, change)
+        pointers = [await fetch(self._meta, ShardPointer, shard_key(vchannel)) for vchannel in collection.vchannels]
+        parts = [
+            replace(stored, msgspec.structs.replace(collection, state=CollectionState.DROPPING)),
+            tombstone(pointer for pointer in pointers if pointer is not None),
+        ]
+        load = self._catalog.loads.get(collection.collection_id)
+        if load is not None:
+            parts.append(remove(load))
+        access, database = await fetch_policy(self._meta), self._catalog.database_name(collection.database_id)
+        parts.append(access.changed(without_collection(access.policy, database, collection.name)))
+        await self._commit(intent, combine(parts), collection.vchannels[0])
+
+    async def _create_partition(self, intent: Intent, body: CreatePartition) -> None:
+        stored = self._catalog.collections[body.collection_id]
+        collection, partition_id = stored.record, body.partition.partition_id
+        change = ShardChange(
+            vchannel="",
+            collection_id=collection.collection_id,
+            kind=ChangeKind.CREATE_PARTITION,
+            intent_id=0,
+            partition_ids=(partition_id,),
+        )
+        await self._log(intent, collection.vchannels, change)
+        partitions = (*collection.partitions, body.partition)
+        changed = msgspec.structs.replace(collection, partitions=partitions)
+        await self._commit(intent, replace(stored, changed), collection.vchannels[0])
+
+    async def _drop_partition(self, intent: Intent, body: DropPartition) -> None:
+        stored = self._catalog.collections[body.collection_id]
+        collection = stored.record
+        change = ShardChange(
+            vchannel="",
+            collection_id=collection.collection_id,
+            kind=ChangeKind.DROP_PARTITION,
+            intent_id=0,
+            partition_ids=(body.partition_id,),
+        )
+        await self._log(intent, collection.vchannels, change)
+        kept = tuple(one for one in collection.partitions if one.partition_id != body.partition_id)
+        changed = replace(stored, msgspec.structs.replace(collection, partitions=kept))
+        await self._commit_without(intent, collection, {body.partition_id}, changed)
+
+    async def _alter_schema(self, intent: Intent, body: AlterSchema) -> None:
+        stored = self._catalog.collections[body.collection_id]
+        collection = stored.record
+        if collection.schema.version >= body.schema.version:  # The answer to the commit was lost.
+            return await self._commit(intent, Transaction())
+        change = ShardChange(
+            vchannel="",
+            collection_id=collection.collection_id,
+            kind=ChangeKind.ALTER_SCHEMA,
+            intent_id=0,
+            schema=body.schema,
+        )
+        await self._log(intent, collection.vchannels, change)
+        changed = with_schema(collection, body)
+        parts = [alter_schema(stored, changed, None)]
+        load = self._catalog.loads.get(collection.collection_id)
+        if load is not None and load.record.field_ids:
+            loaded = tuple(one for one in load.record.field_ids if body.schema.field_by_id(one) is not None)
+            parts.append(replace(load, msgspec.structs.replace(load.record, field_ids=loaded)))
+        return await self._commit(intent, combine(parts), collection.vchannels[0])
+
+    async def _truncate(self, intent: Intent, body: TruncateCollection) -> None:
+        stored = self._catalog.collections[body.collection_id]
+        collection = stored.record
+        new_ids = {
+            old.partition_id: new.partition_id
+            for old, new in zip(collection.partitions, body.partitions, strict=True)
+            if old.partition_id != new.partition_id
+        }
+        change = ShardChange(
+            vchannel="",
+            collection_id=collection.collection_id,
+            kind=ChangeKind.REPLACE_PARTITIONS,
+            intent_id=0,
+            partition_ids=tuple(new_ids.values()),
+            dropped_partition_ids=tuple(new_ids),
+        )
+        await self._log(intent, collection.vchannels, change)
+        changed = replace(stored, msgspec.structs.replace(collection, partitions=body.partitions))
+        load = self._catalog.loads.get(collection.collection_id)
+        if load is not None and load.record.partition_ids is not None:
+            loaded = tuple(new_ids.get(one, one) for one in load.record.partition_ids)
+            changed = combine((changed, replace(load, msgspec.structs.replace(load.record, partition_ids=loaded))))
+        await self._commit_without(intent, collection, set(new_ids), changed)
+
+    async def _commit_without(
+        self, intent: Intent, collection: Collection, partition_ids: set[int], changed: Transaction
+    ) -> None:
+        """The change with the intent's end and manifests that hold nothing of these partitions, at once."""
+        open_intent = await fetch(self._meta, Intent, intent.key)
+        if open_intent is None:
+            return
+        edits = [ShardEdit(vchannel, without_partitions(partition_ids)) for vchannel in collection.vchannels]
+        logged = await self._definitions.logged(combine((changed, remove(open_intent))), collection.vchannels[0])
+        outcome = await self._manifests.commit(edits, (self._guard,), logged)
+        if isinstance(outcome, Refused):
+            raise FencedError(outcome.reason)
+
+
+def check_size(collection: Collection) -> None:
+    """Refuse what the metadata store would not take: an intent that has begun must end, here or at the next
+    coordinator. BadParameterError."""
+    record_bytes = len(encode(collection))
+    schema_bytes = len(encode(SchemaVersion(collection_id=collection.collection_id, schema=collection.schema)))
+    for size_bytes, most in ((record_bytes, DEFINITION_BYTES_MAX), (record_bytes + schema_bytes, CHANGE_BYTES_MAX)):
+        if size_bytes > most:
+            raise BadParameterError(
+                f"the definition of collection {collection.name} would have {size_bytes} bytes, at most {most} are "
+                "stored: shorten its properties, descriptions or analyzer_params"
+            )
+
+
+def with_schema(collection: Collection, change: AlterSchema) -> Collection:
+    """The collection's record after the change."""
+    known = {field.field_id for field in change.schema.fields}
+    indexes = tuple(index for index in collection.indexes if index.field_id in known)
+    return msgspec.structs.replace(
+        collection,
+        schema=change.schema,
+        indexes=indexes if change.index is None else (*indexes, change.index),
+        updated_timestamp=change.timestamp,
+    )
+
+
+def _creation(collection: Collection) -> ShardChange:
+    return ShardChange(
+        vchannel="",
+        collection_id=collection.collection_id,
+        kind=ChangeKind.CREATE,
+        intent_id=0,
+        schema=collection.schema,
+        partition_ids=tuple(partition.partition_id for partition in collection.partitions),
+    )
+
+
+def _restored(manifest: Manifest, position: Position, timestamp: int, intent_id: int) -> Manifest:
+    """The first manifest of a shard with segments: all is older than the record that creates it."""
+    return Manifest(
+        vchannel=manifest.vchannel,
+        collection_id=manifest.collection_id,
+        version=0,
+        token="",
+        term=position.term,
+        flushed_through=position,
+        timestamp_max=timestamp,
+        readable_from=timestamp,
+        intent_id=intent_id,
+        segments=tuple(msgspec.structs.replace(entry, deletes_through=position) for entry in manifest.segments),
+    )
+
+
+async def _give_up() -> None:
+    """What ends a lead (`base.scope`)."""
+    raise FencedError("the catalog is in doubt: another term decides")
+
+
+async def _set_target(target: ShardTarget, owner: Streaming) -> None:
+    await owner.set_target(target)
+
+
+def without_partitions(partition_ids: set[int]) -> Callable[[Manifest], Manifest]:
+    """What the drop of partitions makes of a manifest."""
+
+    def edit(manifest: Manifest) -> Manifest:
+        return msgspec.structs.replace(
+            manifest,
+            segments=tuple(entry for entry in manifest.segments if entry.partition_id not in partition_ids),
+            dropped_partitions=tuple(sorted({*manifest.dropped_partitions, *partition_ids})),
+        )
+
+    return edit

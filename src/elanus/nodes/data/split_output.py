@@ -1,0 +1,77 @@
+"""How the rows of a compaction are dealt out over its new segments: neighbours by their key, or by the field by which a
+clustering compaction puts them in order.
+
+Vectors are ordered by the cells that the task names. Where it names none, as segments that are in order are rewritten,
+the new ones stay in the cells of the old ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+import numpy as np
+
+from elanus.index.clustering.kmeans_order import cells_of
+from elanus.model.columns import Rows
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import Region, SegmentEntry
+from elanus.nodes.protocols.contracts import CompactTask
+from elanus.segment.merge import OrderedRows, dealt_out
+
+
+class Span(NamedTuple):
+    """Cells in which rows lie, the first and the last."""
+
+    order_id: int
+    first_cell: int
+    last_cell: int
+
+
+class Share(NamedTuple):
+    """The rows of one new segment: their places (None: all), and the cells of their vectors."""
+
+    places: Rows | None = None
+    span: Span | None = None
+
+    def noted(self, entry: SegmentEntry, clustered_by: int) -> SegmentEntry:
+        """The segment that was made of them."""
+        regions = entry.regions
+        if self.span is not None:
+            region = msgspec.structs.replace(regions.get(clustered_by, Region()), **self.span._asdict())
+            regions = regions | {clustered_by: region}
+        return msgspec.structs.replace(entry, clustered_by=clustered_by, regions=regions)
+
+
+def shares_of(task: CompactTask, merged: OrderedRows) -> list[Share]:
+    """One for each new segment; fewer where there are fewer rows."""
+    count = len(task.output_ids)
+    key = task.schema.field_by_id(task.clustered_by) or task.schema.primary
+    if key.data_type.is_vector:
+        return _by_vectors(task, merged, key)
+    return [Share()] if count == 1 else [Share(places) for places in merged.dealt_out(key.field_id, count)]
+
+
+def _by_vectors(task: CompactTask, merged: OrderedRows, key: FieldSchema) -> list[Share]:
+    count = len(task.output_ids)
+    inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
+    regions = [entry.regions.get(key.field_id, Region()) for entry in inputs]
+    if task.cells is None and count == 1:
+        return [Share(span=_common(regions))]
+    cells = task.cells or cells_of(regions, key.dimension, 0)
+    numbers = merged.cell_numbers(key.field_id, cells)
+    shares = [np.arange(len(numbers))] if count == 1 else dealt_out(numbers, count)
+    if task.cells is None:
+        return [Share(places, _common(regions)) for places in shares]
+    spans = [Span(cells.order_id, int(numbers[one].min()), int(numbers[one].max())) for one in shares]
+    return [Share(places, span) for places, span in zip(shares, spans, strict=True)]
+
+
+def _common(regions: Sequence[Region]) -> Span | None:
+    """The cells of all, where they are of one order."""
+    orders = {region.order_id for region in regions}
+    if len(orders) > 1 or 0 in orders:
+        return None
+    first, last = min(region.first_cell for region in regions), max(region.last_cell for region in regions)
+    return Span(orders.pop(), first, last)

@@ -1,0 +1,1 @@
+"""The RPC interfaces between roles, their serialization and their transport."""

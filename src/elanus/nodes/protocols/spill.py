@@ -1,0 +1,154 @@
+"""Results that are too large for one reply go through the object store.
+
+The answering process writes the result as an object and replies with its name; the asking process reads the object and
+deletes it. Both happen around the transport, so the roles themselves do not know of it.
+
+The asking process may die, or give up, before it has read the object. So the object's name says until when it is kept,
+and the active coordinator deletes those that have expired. If an object is gone too early, because clocks differ or the
+asking process was stopped for a while, the reply counts as lost, and the read is repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar, cast
+
+import numpy as np
+
+from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError, if_possible
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.columns import Column
+from elanus.model.reads import Found, Hits
+from elanus.model.segment import FileRef
+from elanus.nodes.protocols.codec import decode, encode, methods
+from elanus.nodes.protocols.contracts import Query, Streaming
+from elanus.nodes.protocols.reads import ReadAnswer, answers
+from elanus.nodes.protocols.transport import Transport
+from elanus.objects import paths
+from elanus.objects.checksums import read_verified, write_file
+from elanus.objects.store import ObjectNotFoundError, ObjectStore
+
+T = TypeVar("T")
+R = TypeVar("R", Hits, Found)
+_Carry = Callable[[Any], Awaitable[Any]]
+
+SPILLING: Final[tuple[type, ...]] = (Streaming, Query)
+"""The roles that answer reads to other processes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Spills:
+    """`reply_bytes_max`: what a result may hold that is sent as it is. `ttl_s`: how long one is kept for its reader."""
+
+    doors: Doors
+    objects: ObjectStore
+    reply_bytes_max: int
+    ttl_s: float
+
+    async def sent(self, result: R) -> R:
+        """The result, or one that only says where it is. UnavailableError when it cannot be stored now."""
+        return result if result.nbytes <= self.reply_bytes_max else await self._spilled(result)
+
+    async def all_sent(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
+        """The same of results that share a reply; what becomes of one is its own."""
+        return await _each(results, lambda one: one.nbytes * len(results) > self.reply_bytes_max, self._spilled)
+
+    async def _spilled(self, result: R) -> R:
+        data = await self.doors.compute.run_io(encode, result)
+        expires_ms = self.doors.clock.now_ms() + int(1000 * self.ttl_s)
+        key = paths.spill(expires_ms, self.doors.random.token())
+        try:
+            return _replaced(result, await write_file(self.doors, self.objects, key, data))
+        except StorageError as error:
+            raise UnavailableError(f"a result of {len(data)} bytes could not be spilled: {error.message}") from error
+
+    async def received(self, result: R) -> R:
+        """The whole result. ReplyLostError when it is gone or cannot be read now."""
+        if result.spilled is None:
+            return result
+        try:
+            data = await read_verified(self.doors, self.objects, result.spilled)
+        except (ObjectNotFoundError, StorageError) as error:
+            raise ReplyLostError(f"a spilled result was not to be had: {error.message}") from error
+        self.doors.tasks.spawn(self._forget(result.spilled), name="forget spill")
+        return await self.doors.compute.run_io(decode, data, type(result))
+
+    async def all_received(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
+        """The same of results that shared a reply."""
+        return await _each(results, lambda one: one.spilled is not None, self.received)
+
+    async def _forget(self, spilled: FileRef) -> None:
+        # Where it cannot be deleted now it expires.
+        with if_possible():
+            await self.objects.delete(spilled.key)
+
+
+async def collect_expired(doors: Doors, objects: ObjectStore) -> None:
+    """Delete results that nobody has come for in time."""
+    for key in await objects.list(paths.SPILL_PREFIX):
+        if paths.parse_spill(key) < doors.clock.now_ms():
+            await objects.delete(key)
+
+
+async def _each(
+    results: tuple[ReadAnswer, ...], which: Callable[[Hits | Found], bool], carry: _Carry
+) -> tuple[ReadAnswer, ...]:
+    """The results, with what `carry` makes of those that `which` chooses in their place."""
+    chosen = [place for place, one in enumerate(results) if not isinstance(one, ElanusError) and which(one)]
+    if not chosen:
+        return results
+    carried = dict(zip(chosen, await answers(carry(results[place]) for place in chosen), strict=True))
+    return tuple(carried.get(place, one) for place, one in enumerate(results))
+
+
+def _replaced(result: R, spilled: FileRef) -> R:
+    """A result of the same kind that holds nothing but the name of the object."""
+    if isinstance(result, Found):
+        return Found(row_count=result.row_count, spilled=spilled)
+    nothing = np.empty(0, np.int64)
+    return Hits(counts=nothing, keys=Column(nothing), scores=np.empty(0, np.float32), spilled=spilled)
+
+
+class SpillingTransport:
+    """`Transport` through which large results of reads are spilled and fetched."""
+
+    def __init__(self, transport: Transport, spills: Spills) -> None:
+        self._transport = transport
+        self._spills = spills
+
+    async def serve(self, offered: Mapping[type, object]) -> str:
+        """See Transport."""
+        sent = self._spills.sent, self._spills.all_sent
+        return await self._transport.serve({kind: self._around(role, kind, *sent) for kind, role in offered.items()})
+
+    def connect(self, address: str, protocol: type[T]) -> T:
+        """See Transport."""
+        role, spills = self._transport.connect(address, protocol), self._spills
+        return self._around(role, protocol, spills.received, spills.all_received)
+
+    async def close(self) -> None:
+        """See Transport."""
+        await self._transport.close()
+
+    def _around(self, role: Any, protocol: type[T], carry: _Carry, carry_all: _Carry) -> T:
+        if protocol not in SPILLING:
+            return cast("T", role)
+        return cast("T", _Around(role, protocol, carry, carry_all))
+
+
+class _Around:
+    """A role whose results of reads are carried; offers exactly the protocol's calls."""
+
+    def __init__(self, role: Any, protocol: type, carry: _Carry, carry_all: _Carry) -> None:
+        for name, method in methods(protocol).items():
+            call = getattr(role, name)
+            setattr(self, name, _carried(call, carry, carry_all) if method.traits.spills else call)
+
+
+def _carried(call: Callable[..., Awaitable[Any]], carry: _Carry, carry_all: _Carry) -> Callable[..., Any]:
+    async def carried(*positional: Any, **named: Any) -> Any:
+        result = await call(*positional, **named)
+        return await (carry_all(result) if isinstance(result, tuple) else carry(result))
+
+    return carried

@@ -1,0 +1,130 @@
+"""A collection as the proxy keeps it in memory: what the coordinator told of it, prepared for the look-ups of requests.
+
+An entry is never changed. When the collection changes, a new entry takes its place, and the plans of searches that were
+kept with the old one go with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from elanus.functions.contract import Services
+from elanus.functions.schema_functions import SchemaFunctions
+from elanus.model.errors import CollectionNotLoadedError, PartitionNotLoadedError, RequestError
+from elanus.model.index import CastPath, IndexDefinition
+from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.ttl import TTL_FIELD_PROPERTY, Expiry, expire_before, ttl_ms
+from elanus.nodes.protocols.contracts import CollectionView, ShardPlace
+from elanus.rows.rules import RowRules
+
+PLAN_COUNT_MAX: Final = 256
+PARTITION_NAMED_TEXT: Final = "not support manually specifying the partition names if partition key mode is used"
+
+
+class CollectionEntry(RowRules):
+    """One cached collection. `plans`: prepared searches by what they were asked with; add to it by `remember_plan`."""
+
+    __slots__ = (
+        "casts",
+        "collection_id",
+        "denied",
+        "functions",
+        "indexes",
+        "is_loaded",
+        "name",
+        "partitions",
+        "plans",
+        "readable_partition_ids",
+        "services",
+        "shards",
+        "ttl_field_id",
+        "ttl_ms",
+        "unloaded_field_ids",
+        "view",
+    )
+
+    def __init__(self, view: CollectionView, services: Services) -> None:
+        description = view.description
+        super().__init__(description.schema, description.properties)
+        self.view = view
+        self.services = services
+        self.functions = SchemaFunctions(description.schema, services)
+        self.name = description.name
+        self.collection_id = description.collection_id
+        self.partitions: Mapping[str, int] = {info.name: info.partition_id for info in description.partitions}
+        self.shards: Sequence[ShardPlace] = view.shards
+        self.indexes: Mapping[int, IndexDefinition] = {index.field_id: index for index in view.indexes}
+        self.casts = _casts(view.indexes, self.schema)
+        self.is_loaded = view.loaded_partition_ids is not None
+        loaded = view.loaded_partition_ids or ()
+        whole = set(self.partitions.values()) <= set(loaded)
+        self.readable_partition_ids: tuple[int, ...] | None = None if whole else tuple(loaded)
+        loaded_fields = view.loaded_field_ids or [field.field_id for field in self.schema.fields]
+        self.unloaded_field_ids = frozenset(field.field_id for field in self.schema.fields).difference(loaded_fields)
+        self.ttl_ms = ttl_ms(description.properties)
+        ttl_field = self.fields.get(description.properties.get(TTL_FIELD_PROPERTY, ""))
+        self.ttl_field_id = 0 if ttl_field is None else ttl_field.field_id
+        self.denied = view.denied
+        self.plans: dict[Any, Any] = {}
+
+    def remember_plan(self, key: Any, plan: Any) -> None:
+        """Keep a plan; the oldest makes room when there are too many."""
+        if len(self.plans) >= PLAN_COUNT_MAX:
+            del self.plans[next(iter(self.plans))]
+        self.plans[key] = plan
+
+    def expire_before(self, now_ms: int) -> int:
+        """The timestamp below which rows have outlived their time; 0 without a time to live."""
+        return expire_before(self.ttl_ms, now_ms)
+
+    def expiry(self, now_ms: int) -> Expiry | None:
+        """Which rows are gone by a time of their own; None where they have none."""
+        return Expiry(self.ttl_field_id, now_ms * 1000) if self.ttl_field_id else None
+
+    def require_loaded(self, action: str) -> None:
+        """Refuse `action` ("search", "query", …) on a collection that is not loaded."""
+        if not self.is_loaded:
+            raise CollectionNotLoadedError(self.name, prefix=f"failed to {action}")
+
+    def require_field(self, field: FieldSchema) -> None:
+        """Refuse a field that is not loaded."""
+        if field.field_id in self.unloaded_field_ids:
+            raise RequestError(f"field {field.name} is not loaded")
+
+    def check_partitions(self, names: Sequence[str]) -> None:
+        """Refuse partitions that do not exist. Called before `require_loaded`, as Milvus reports this error first."""
+        unknown = next((name for name in names if name not in self.partitions), None)
+        if unknown is not None and self.partition_key is None:
+            raise UnknownPartitionNameError(unknown)
+
+    def partitions_to_read(self, names: Sequence[str], action: str) -> tuple[int, ...] | None:
+        """Ids of the loaded partitions a read covers; None means all of the collection."""
+        if not names:
+            return self.readable_partition_ids
+        if self.partition_key is not None:
+            raise RequestError(PARTITION_NAMED_TEXT)
+        unknown = next((name for name in names if name not in self.partitions), None)
+        if unknown is not None:
+            raise UnknownPartitionNameError(unknown)
+        ids = tuple(dict.fromkeys(self.partitions[name] for name in names))
+        readable = self.readable_partition_ids
+        if readable is not None and not set(ids) <= set(readable):
+            missing = next(name for name in names if self.partitions[name] not in readable)
+            raise PartitionNotLoadedError(missing, prefix=f"failed to {action}")
+        return ids
+
+
+class UnknownPartitionNameError(RequestError):
+    """65535, where other calls say 200: Milvus answers reads in this way."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"partition name {name} not found")
+
+
+def _casts(indexes: Sequence[IndexDefinition], schema: CollectionSchema) -> tuple[CastPath, ...]:
+    """The paths whose strings are compared as numbers, because an index with a cast function was defined on them.
+    Milvus does so for indexed rows; here it holds for those that are not indexed yet, too."""
+    fields = {field.field_id: field for field in schema.fields}
+    casting = (index for index in indexes if index.casts_texts)
+    return tuple(CastPath(index.field_id, index.document_path(fields[index.field_id])) for index in casting)

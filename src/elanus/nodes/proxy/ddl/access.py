@@ -1,0 +1,108 @@
+"""The proxy's calls about access control. Passwords go no further than here: what is kept is their hashes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar
+
+from elanus.access.changes import ChangePassword, CreateRole, CreateUser, DescribeUser, user_of
+from elanus.access.errors import PrivilegeGroupNameError, WrongPasswordError
+from elanus.access.grants import ChangeGroup, CreateGroup
+from elanus.access.passwords import check_password, check_user_name, hashed, matches
+from elanus.access.policy import Policy, User
+from elanus.access.restore import PolicyChange, RestorePolicy
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.errors import BadParameterError
+from elanus.model.requests import NewUserRequest, PasswordRequest
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.rows.names import name_fault
+
+T = TypeVar("T")
+V = TypeVar("V")
+
+
+class AccessCalls:
+    """What a proxy offers of them. `_passwords`: held while one is hashed or checked here, so that many changes of
+    passwords wait for one another, and a login waits for one of them at most."""
+
+    _doors: Doors
+    _coordinator: Coordinator
+    _passwords: asyncio.Lock
+
+    async def policy(self) -> Policy:
+        return await self._coordinator.policy()
+
+    async def change_policy(self, request: PolicyChange) -> None:
+        if isinstance(request, CreateRole):
+            check_role_name(request.role.name)
+        elif isinstance(request, CreateGroup | ChangeGroup):
+            check_group_name(request.name)
+        elif isinstance(request, RestorePolicy):
+            for user in request.backup.users:
+                check_user_name(user.name)
+            for role in request.backup.roles:
+                check_role_name(role.name)
+            for group in request.backup.groups:
+                check_group_name(group.name)
+        await self._coordinator.change_policy(request)
+
+    async def create_user(self, request: NewUserRequest) -> None:
+        check_user_name(request.user)
+        check_password(request.password)
+        now_ms = self._doors.clock.now_ms()
+        user = User(
+            name=request.user,
+            password_hash=await self._hashed(request.password),
+            description=request.description,
+            created_ms=now_ms,
+            modified_ms=now_ms,
+        )
+        await self._coordinator.change_policy(CreateUser(user=user))
+
+    async def update_user(self, request: PasswordRequest) -> None:
+        if request.description and not request.password and not request.old_password:
+            described = DescribeUser(
+                user=request.user, description=request.description, modified_ms=self._doors.clock.now_ms()
+            )
+            await self._coordinator.change_policy(described)
+            return
+        check_password(request.password)
+        user = user_of(await self._coordinator.policy(), request.user)
+        old_hash = "" if user is None else user.password_hash
+        if not await self._aside(matches, request.old_password, old_hash):
+            raise WrongPasswordError(request.user)
+        change = ChangePassword(
+            user=request.user,
+            old_hash=old_hash,
+            password_hash=await self._hashed(request.password),
+            modified_ms=self._doors.clock.now_ms(),
+            description=request.description,
+        )
+        await self._coordinator.change_policy(change)
+
+    async def _hashed(self, password: str) -> str:
+        salt = bytes.fromhex(self._doors.random.token() + self._doors.random.token())
+        return await self._aside(hashed, password, salt)
+
+    async def _aside(self, function: Callable[[str, V], T], password: str, known: V) -> T:
+        async with self._passwords:
+            return await self._doors.compute.run_aside(function, password, known)
+
+
+def check_role_name(name: str) -> None:
+    """As collection names, and `$` may be in it."""
+    fault = name_fault("role", name[0] + name[1:].replace("$", "_")) if name else "role name should not be empty"
+    if fault:
+        raise BadParameterError(f"Invalid role name: {name}. {fault}")
+
+
+def check_group_name(name: str) -> None:
+    """As collection names."""
+    if not name:
+        raise PrivilegeGroupNameError(name, "privilege group name should not be empty")
+    fault = name_fault("privilege group", name).replace("privilege group name", f"privilege group name {name}")
+    if "can only contain" in fault:
+        raise BadParameterError(fault)
+    if fault:
+        raise PrivilegeGroupNameError(name, fault)

@@ -1,0 +1,57 @@
+"""What a new collection is, once everything that its request leaves open is settled."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from elanus.base.limits import PARTITION_COUNT_MAX, SHARD_COUNT_MAX
+from elanus.functions.schema import with_outputs_marked
+from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.requests import CreateCollectionRequest
+from elanus.model.schema import CONSISTENCY_PROPERTY, CollectionSchema
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.proxy.ddl.isolation import check_isolation
+from elanus.nodes.proxy.ddl.names import check_collection_name
+from elanus.nodes.proxy.ddl.properties import check_collection_properties, check_expiry
+from elanus.rows.schema import check_schema, numbered
+from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY, with_stored_defaults
+
+PARTITION_KEY_PARTITION_COUNT: Final = 16
+
+
+def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateCollectionRequest:
+    """The request with its schema numbered, its counts and its time zone (`zone` unless it names one) settled, or a
+    typed refusal."""
+    schema = request.schema
+    check_collection_name(schema.name)
+    if request.shard_count > SHARD_COUNT_MAX:
+        raise RequestError(f"maximum shards's number should be limited to {SHARD_COUNT_MAX}")
+    check_collection_properties(request.properties)
+    check_isolation(request.properties, schema)
+    check_schema(schema)
+    check_expiry(request.properties, schema)
+    schema = with_outputs_marked(schema)
+    properties = {TIMEZONE_PROPERTY: zone} | request.properties
+    level = ConsistencyLevel.named(properties.pop(CONSISTENCY_PROPERTY, ""))
+    return msgspec.structs.replace(
+        request,
+        schema=with_stored_defaults(numbered(schema), properties[TIMEZONE_PROPERTY]),
+        properties=properties,
+        consistency_level=request.consistency_level if level is None else level,
+        shard_count=max(request.shard_count, 1),
+        partition_count=_partition_count(schema, request.partition_count),
+    )
+
+
+def _partition_count(schema: CollectionSchema, asked: int) -> int:
+    if schema.partition_key is None:
+        if asked > 0:
+            raise RequestError("num_partitions should only be specified with partition key field enabled")
+        return 1
+    if asked < 0:
+        raise RequestError("The specified num_partitions should be greater than or equal to 1")
+    if asked > PARTITION_COUNT_MAX:
+        raise BadParameterError(f"partition number ({asked}) exceeds max configuration ({PARTITION_COUNT_MAX})")
+    return asked or PARTITION_KEY_PARTITION_COUNT

@@ -1,0 +1,71 @@
+"""A proxy's calls about imports of files, with Milvus's texts."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from elanus.model.errors import ImportFailedError, UnsupportedError
+from elanus.model.imports import WAIT_FOR_INDEX, ImportJobReply, ImportJobsRequest, ImportRequest, timeout_s_of
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
+from elanus.objects import paths
+from elanus.rows.files import kind_of
+
+FILES_MAX: Final = 1024
+"""Groups of files in one request."""
+NAME_BYTES_MAX: Final = 512 * 1024
+"""All names of one request, and its options."""
+SERVED_OPTIONS: Final = frozenset(("timeout", "sep", "nullkey", WAIT_FOR_INDEX))
+IDLE_OPTIONS: Final = {
+    "auto_commit": "true",
+    "backup": "false",
+    "l0_import": "false",
+    "skip_disk_quota_check": "false",
+    "bucket": "",
+}
+"""Options that are served only where they say what holds anyway."""
+
+
+class ImportCalls:
+    """See the module's head."""
+
+    _coordinator: Coordinator
+
+    async def begin_import(self, request: ImportRequest) -> int:
+        check_collection(request)
+        if request.partition:
+            check_partition_name(request.partition)
+        if not request.groups or not all(request.groups):
+            raise ImportFailedError("unexpected file type, files=[]")
+        if len(request.groups) > FILES_MAX:
+            raise ImportFailedError(
+                f"The max number of import files should not exceed {FILES_MAX}, but got {len(request.groups)}"
+            )
+        names = [name for group in request.groups for name in group]
+        if sum(len(text.encode()) for text in (*names, *request.options.values())) > NAME_BYTES_MAX:
+            raise ImportFailedError(f"the names of the files and the options have more than {NAME_BYTES_MAX} bytes")
+        for group in request.groups:
+            kind_of(group)
+        unknown = next((name for name in names if paths.imported(name) is None), None)
+        if unknown is not None:
+            raise ImportFailedError(
+                f"{unknown} is not a file to import: name one in the server's object store, in letters, digits and ._-/"
+            )
+        _check_options(request)
+        return await self._coordinator.begin_import(request)
+
+    async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
+        check_collection(request, names_one=False)
+        return await self._coordinator.import_jobs(request)
+
+
+def _check_options(request: ImportRequest) -> None:
+    for name, value in request.options.items():
+        if name not in SERVED_OPTIONS and IDLE_OPTIONS.get(name) != value.lower():
+            raise UnsupportedError(f"the import option {name}={value}")
+    if request.options.get(WAIT_FOR_INDEX, "true") not in ("true", "false"):
+        raise ImportFailedError(f"the import option {WAIT_FOR_INDEX} is true or false")
+    timeout_s_of(request.options)  # refuses what is no time
+    separator = request.options.get("sep", ",")
+    if len(separator) != 1 or not separator.isascii() or separator in '"\r\n\0':
+        raise ImportFailedError(f"unsupported csv separator: {separator!r}")

@@ -1,0 +1,73 @@
+"""Index calls: what can be refused without the coordinator is refused here."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from elanus.index.errors import IndexParameterError, IndexTypeNotServedError
+from elanus.index.registry import validate_definition
+from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.index import NESTED, path_in
+from elanus.model.requests import CreateIndexRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.ddl.isolation import check_isolated_index
+from elanus.nodes.proxy.ddl.names import check_index_name
+from elanus.rows.schema import checked_added_field
+
+
+def checked_index(entry: CollectionEntry, request: CreateIndexRequest) -> CreateIndexRequest:
+    """The request with its name settled and its parameters in canonical form."""
+    check_index_name(request.index_name)
+    field = entry.fields.get(request.field) or entry.dynamic
+    if field is None:
+        raise RequestError(f"cannot create index on non-exist field: {request.field}")
+    params = _checked_params(entry, field, request.params)
+    path = path_in(params, request.field)
+    name = request.index_name or _default_name(entry, field, path)
+    return msgspec.structs.replace(request, index_name=name, params=params)
+
+
+def checked_change(entry: CollectionEntry, request: ChangeSchemaRequest) -> ChangeSchemaRequest:
+    """A change of the schema, the field and the index that may come with it in the form in which they are stored."""
+    change = request.change
+    if not isinstance(change, AddFunctionField | AddIndexedField):
+        return request
+    if not change.index_params.get("index_type"):
+        raise BadParameterError(f"field {change.field.name} needs an index of its own: name its index_type")
+    check_index_name(change.index_name)
+    if isinstance(change, AddIndexedField):
+        field = indexed = checked_added_field(entry.schema, change.field, entry.timezone)
+    else:
+        field, indexed = change.field, msgspec.structs.replace(change.field, is_function_output=True)
+    params = _checked_params(entry, indexed, change.index_params)
+    return msgspec.structs.replace(request, change=msgspec.structs.replace(change, field=field, index_params=params))
+
+
+def _checked_params(entry: CollectionEntry, field: FieldSchema, given: Mapping[str, str]) -> dict[str, str]:
+    flat = {key: value for key, value in given.items() if key != NESTED}
+    try:
+        params = validate_definition(flat, field)
+    except IndexTypeNotServedError as error:
+        raise UnsupportedError(error.message) from None
+    except IndexParameterError as error:
+        if "invalid parameter" in error.message:
+            raise
+        raise BadParameterError(error.message, expected="valid index params", actual="invalid index params") from None
+    if field.data_type.is_vector:
+        check_isolated_index(entry, params.get("index_type", ""))
+        if params["index_type"] == "AUTOINDEX":
+            return params  # Milvus tells of such an index the metric alone.
+    return params | {key: given[key] for key in (NESTED,) if key in given}
+
+
+def _default_name(entry: CollectionEntry, field: FieldSchema, path: tuple[str, ...]) -> str:
+    """The name that the index of the same path has already, else the path."""
+    if field.struct_name:
+        return field.name
+    known = (index.name for index in entry.view.indexes if index.field_id == field.field_id and index.path == path)
+    base = (field.name,) if field.is_dynamic else ()
+    return next(known, "/".join(step.strip("[]") for step in (*base, *path)))

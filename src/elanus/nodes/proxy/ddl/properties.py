@@ -1,0 +1,204 @@
+"""Rules for the properties of collections and fields.
+
+Keys that this server does not know are kept and shown, as Milvus does. Keys that would change what a request means, and
+that are not served, are refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from elanus.base.limits import ARRAY_CAPACITY_MAX, VARCHAR_BYTES_MAX
+from elanus.base.parse_int import whole_number
+from elanus.model.errors import BadParameterError, CollectionLoadedError, UnsupportedError
+from elanus.model.index import WARMUP, WARMUP_DEFAULTS, Warmup, is_warmup
+from elanus.model.requests import AlterPropertiesRequest
+from elanus.model.schema import CONSISTENCY_PROPERTY, DYNAMIC_FIELD_PROPERTY, CollectionSchema
+from elanus.model.ttl import TTL_FIELD_PROPERTY, TTL_PROPERTY, ttl_ms
+from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.rows.rules import ALLOW_INSERT_AUTO_ID_PROPERTY
+from elanus.rows.time_and_geometry import TIMEZONE_PROPERTY, check_timezone
+
+TTL_S_MAX: Final = 3_155_760_000
+BOOLEANS: Final = ("true", "false")
+_BOOLEAN_KEYS: Final = (
+    "mmap.enabled",
+    "lazyload.enabled",
+    ALLOW_INSERT_AUTO_ID_PROPERTY,
+    "partitionkey.isolation",
+    "rls.enabled",
+)
+_COUNT_KEYS: Final = ("collection.replica.number", "database.replica.number", "database.max.collections")
+_UNSERVED_KEYS: Final = {
+    "cipher.enabled": "true",
+    "namespace.enabled": "true",
+    "query_mode": "large_topk",
+    "rls.enabled": "true",
+}
+"""Property and the value that is refused."""
+_CIPHER_KEYS: Final = frozenset({"cipher.enabled", "cipher.ezID", "cipher.key"})
+_FIELD_KEYS: Final = ("max_length", "max_capacity", "mmap.enabled", "field.description")
+_INDEX_KEYS: Final = ("mmap.enabled", "indexoffsetcache.enabled", "warmup")
+_HELD_KEYS: Final = ("mmap.enabled", "lazyload.enabled")
+
+
+def check_collection_properties(properties: Mapping[str, str]) -> None:
+    """Refuse values that cannot be, and what is not served."""
+    check_any_properties(properties)
+    if TTL_PROPERTY in properties:
+        _check_ttl(properties[TTL_PROPERTY])
+    for key in _BOOLEAN_KEYS:
+        _check_boolean(key, properties)
+    for key in WARMUP_DEFAULTS:
+        _check_warmup(key, properties)
+    level = properties.get(CONSISTENCY_PROPERTY, "Strong")
+    if ConsistencyLevel.named(level) is None:
+        raise BadParameterError(f"invalid consistency level: {level}")
+
+
+def check_any_properties(properties: Mapping[str, str]) -> None:
+    """What holds for those of collections and of databases."""
+    for key in _COUNT_KEYS:
+        count = whole_number(properties.get(key, "0"))
+        if count is None or count < 0:
+            raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: a whole number")
+    for key, value in _UNSERVED_KEYS.items():
+        given = properties.get(key, "")
+        if given.lower() == value:
+            raise UnsupportedError(f"property {key}={given}")
+    if TIMEZONE_PROPERTY in properties:
+        check_timezone(properties[TIMEZONE_PROPERTY])
+
+
+def _check_boolean(key: str, properties: Mapping[str, str]) -> None:
+    value = properties.get(key, "true")
+    if value.lower() not in BOOLEANS:
+        raise BadParameterError(f"invalid {key} value: {value}, expected: true, false")
+
+
+def _check_warmup(key: str, properties: Mapping[str, str]) -> None:
+    if key in properties and not is_warmup(properties[key]):
+        raise BadParameterError(f"invalid {key} value: {properties[key]}, expected: {', '.join(Warmup)}")
+
+
+def _check_ttl(text: str) -> None:
+    try:
+        seconds = int(text)
+    except ValueError:
+        raise BadParameterError(f"collection TTL is not a valid positive integer, but got {text}") from None
+    if not -1 <= seconds <= TTL_S_MAX:
+        raise BadParameterError(f"collection TTL is out of range, expect [-1, {TTL_S_MAX}], but got {seconds}")
+
+
+def check_expiry(properties: Mapping[str, str], schema: CollectionSchema) -> None:
+    """Whether rows can live as long as these properties of a collection say, all of them taken together."""
+    name = properties.get(TTL_FIELD_PROPERTY, "")
+    if not name:
+        return
+    field = schema.field(name)
+    if field is None:
+        raise BadParameterError(f"ttl field name {name} not found in schema")
+    if field.data_type is not DataType.TIMESTAMPTZ:
+        raise BadParameterError(f"ttl field must be timestamptz, field name = {name}")
+    if ttl_ms(properties):
+        raise BadParameterError("collection TTL and ttl field cannot be set at the same time")
+
+
+def check_alteration(request: AlterPropertiesRequest) -> None:
+    """The rules that every alteration obeys, and those of collection properties."""
+    if request.properties and request.delete_keys:
+        raise BadParameterError("cannot provide both DeleteKeys and ExtraParams")
+    if not request.properties and not request.delete_keys:
+        raise BadParameterError("no properties or delete keys provided")
+    if request.field or request.index_name:
+        return
+    if DYNAMIC_FIELD_PROPERTY in request.delete_keys:
+        raise BadParameterError(f"cannot delete key {DYNAMIC_FIELD_PROPERTY}")
+    if DYNAMIC_FIELD_PROPERTY in request.properties and len(request.properties) > 1:
+        raise BadParameterError("cannot alter dynamic schema with other properties at the same time")
+    if "replicate.id" in request.properties:
+        raise BadParameterError("can't set the replicate.id property")
+    check_ciphers_stay(request.properties, request.delete_keys)
+    _check_boolean(DYNAMIC_FIELD_PROPERTY, request.properties)
+    check_collection_properties(request.properties)
+
+
+def check_ciphers_stay(properties: Mapping[str, str], delete_keys: tuple[str, ...]) -> None:
+    """Whether files are encrypted is said when a database is made."""
+    if not _CIPHER_KEYS.isdisjoint((*properties, *delete_keys)):
+        raise BadParameterError("can not alter cipher related properties")
+
+
+def check_field_alteration(request: AlterPropertiesRequest, entry: CollectionEntry) -> None:
+    """What may change about a field after its creation."""
+    field = entry.fields.get(request.field)
+    is_struct = any(struct.name == request.field for struct in entry.schema.structs)
+    if not is_struct and (field is None or field.is_dynamic):
+        raise BadParameterError(f"field {request.field} does not exist in collection {entry.name}")
+    for key in request.properties:
+        if key not in _FIELD_KEYS and not key.startswith("warmup"):
+            raise BadParameterError(f"{key} does not allow update in collection field param")
+    for key in request.delete_keys:
+        if key != "mmap.enabled" and not key.startswith("warmup"):
+            raise BadParameterError(f"{key} is not allowed to drop in collection field param")
+    _check_boolean("mmap.enabled", request.properties)
+    _check_warmup(WARMUP, request.properties)
+    is_text = field is not None and (field.data_type.is_string or field.element_type.is_string)
+    if "max_length" in request.properties and not is_text:
+        raise BadParameterError("can not modify the maxlength for non-string types")
+    _check_bound(request, "max_length", VARCHAR_BYTES_MAX if field is None else field.max_length_allowed)
+    _check_bound(request, "max_capacity", ARRAY_CAPACITY_MAX)
+
+
+def _check_bound(request: AlterPropertiesRequest, key: str, largest: int) -> None:
+    if key not in request.properties:
+        return
+    text = request.properties[key]
+    bound = whole_number(text)
+    if bound is None or not 0 < bound <= largest:
+        raise BadParameterError(
+            f"the maximum value of {key} specified for the field({request.field}) should be in (0, {largest}], "
+            f"but got {text} instead"
+        )
+
+
+def check_change(request: AlterPropertiesRequest, entry: CollectionEntry) -> None:
+    """What cannot change in this collection: how long rows live to what its schema does not allow; and while the
+    collection is loaded, anything of an index and how data is held."""
+    if not request.field and not request.index_name:
+        kept = {
+            key: value for key, value in entry.view.description.properties.items() if key not in request.delete_keys
+        }
+        check_expiry(kept | request.properties, entry.schema)
+        given = request.properties.get(ALLOW_INSERT_AUTO_ID_PROPERTY, "false")
+        if given.lower() == "true" and not entry.schema.primary.auto_id:
+            raise BadParameterError(f"the value for {ALLOW_INSERT_AUTO_ID_PROPERTY} must be false when autoID is false")
+    if request.index_name:
+        _check_index_keys(request)
+        if entry.is_loaded:
+            raise CollectionLoadedError(
+                entry.name, prefix="can't alter index on loaded collection, please release the collection first"
+            )
+    touched = (*request.properties, *request.delete_keys)
+    held = [key for key in touched if key in _HELD_KEYS or key.startswith("warmup")]
+    if entry.is_loaded and held:
+        raise CollectionLoadedError(entry.name, prefix=f"can not {_holding(request, held[0])} if collection loaded")
+
+
+def _holding(request: AlterPropertiesRequest, key: str) -> str:
+    if request.field:
+        return "alter collection field properties"
+    if request.delete_keys and key != "mmap.enabled":
+        return f"delete {key} properties"
+    return f"{'delete' if request.delete_keys else 'alter'} mmap properties"
+
+
+def _check_index_keys(request: AlterPropertiesRequest) -> None:
+    for key in (*request.properties, *request.delete_keys):
+        if key not in _INDEX_KEYS:
+            raise BadParameterError(f"{key} is not a configable index property")
+    _check_warmup(WARMUP, request.properties)
+    for key in ("mmap.enabled", "indexoffsetcache.enabled"):
+        _check_boolean(key, request.properties)

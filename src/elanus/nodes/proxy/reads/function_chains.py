@@ -1,0 +1,60 @@
+"""Function chains at the proxy: which ones go with a search, and the one that runs over all its hits."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_weighed
+from elanus.functions.chains import Stage, chains_of
+from elanus.model.chains import Chain, Judge, Map
+from elanus.model.columns import Column
+from elanus.model.errors import BadParameterError, UnsupportedError
+from elanus.model.reads import Hits
+from elanus.model.requests import SearchRequest
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.reads.search_plan import SearchPlan, iterates
+from elanus.search.merging.reduce import merging_us
+from elanus.search.ranking.function_chain import ChainRun
+
+
+def checked_chains(entry: CollectionEntry, plan: SearchPlan, request: SearchRequest) -> Mapping[Stage, Chain]:
+    """The chains of a search."""
+    if not request.chains:
+        return {}
+    if request.function_score is not None:
+        raise BadParameterError("function_score and function_chains cannot be used together")
+    if plan.grouping is not None:
+        raise UnsupportedError("function_chains with grouping")
+    if plan.iterator is not None or iterates(request.params):
+        raise UnsupportedError("function_chains with a search iterator")
+    query_count = len(request.queries) if request.ids is None else len(request.ids)
+    chains = chains_of(request.chains, entry.schema, query_count)
+    if Stage.WHOLE in chains:
+        check_judges(entry, chains[Stage.WHOLE])
+        if plan.order:
+            raise BadParameterError("order_by and function rerank cannot be used together: both order the hits")
+    return chains
+
+
+def check_judges(entry: CollectionEntry, chain: Chain) -> None:
+    """Refuse a model that cannot be asked, before anything is searched for it."""
+    for step in chain.steps:
+        if isinstance(step, Map) and isinstance(step.expression, Judge):
+            entry.services.models.judge(step.expression.params)
+
+
+async def chained_hits(entry: CollectionEntry, compute: Compute, hits: Hits, chain: Chain) -> Hits:
+    """The hits after all steps, in the order in which these leave them. The hits bring the fields that it names."""
+    if not len(hits.scores):
+        return hits
+    run, cost_us = ChainRun(hits, chain), merging_us([hits])
+    for step in chain.steps:
+        if isinstance(step, Map) and isinstance(step.expression, Judge):
+            asked = step.expression
+            judge = entry.services.models.judge(asked.params)
+            scores = await judge.scores(asked.queries, run.counts.tolist(), run.column(asked.input).values)
+            run.write(step.output, Column(scores))
+        else:
+            await run_weighed(compute, cost_us, run.apply, step)
+    return run.hits

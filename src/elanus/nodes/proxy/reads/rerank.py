@@ -1,0 +1,45 @@
+"""Hits in the order of a ranker, also one that asks a model: that is given the rows which the searches found, whatever
+their order, and its scores are the only ones that count."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_weighed
+from elanus.functions.rankers import AnyRanker, Best, ByModel
+from elanus.model.reads import Hits
+from elanus.model.types import Metric
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.search.merging.reduce import merging_us
+from elanus.search.ranking.fusion import GroupOrder, fuse
+
+
+def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
+    """Refuse a model that cannot be asked, before anything is searched for it."""
+    if isinstance(ranker, ByModel):
+        entry.services.models.judge(ranker.params)
+
+
+async def ranked(
+    entry: CollectionEntry,
+    compute: Compute,
+    parts: Sequence[Hits],
+    metrics: Sequence[Metric],
+    ranker: AnyRanker,
+    order: GroupOrder | None = None,
+) -> Hits:
+    """All rows (or elements) of the searches, as `search.fuse` says. The hits bring the field that the ranker looks
+    at."""
+    cost_us = merging_us(parts)
+    if not isinstance(ranker, ByModel):
+        return await run_weighed(compute, cost_us, fuse, parts, metrics, ranker, order)
+    found = await run_weighed(compute, cost_us, fuse, parts, metrics, Best(), None)
+    if not len(found.scores):
+        return found
+    judge = entry.services.models.judge(ranker.params)
+    texts = found.fields[ranker.input_field_id].values
+    judged = msgspec.structs.replace(found, scores=await judge.scores(ranker.queries, found.counts.tolist(), texts))
+    return await run_weighed(compute, cost_us, fuse, [judged], [Metric.IP], Best(), order)

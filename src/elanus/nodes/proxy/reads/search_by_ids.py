@@ -1,0 +1,100 @@
+"""Searching by primary keys: the vectors of stored rows become the queries, or their texts where texts are searched.
+
+Query i is the i-th of the keys as they are named. A row without a vector is a query without hits.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from elanus.model.columns import Column, Rows
+from elanus.model.errors import RequestError
+from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.requests import Consistency, SearchRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.reads.consistency import Freshness
+from elanus.nodes.proxy.reads.search_plan import SearchPlan
+from elanus.search.merging.reduce import empty_hits, key_ranks
+
+_LISTED_MAX = 64
+"""Missing keys that a refusal names."""
+
+
+def asked_field(entry: CollectionEntry, plan: SearchPlan) -> FieldSchema:
+    """The field whose values can be asked: that which is searched, or the text that its terms are of."""
+    function = entry.functions.filling(plan.field.field_id) if plan.field.holds_terms else None
+    return plan.field if function is None else next(f for f in entry.schema.fields if f.field_id in function.input_ids)
+
+
+def read_of_ids(
+    entry: CollectionEntry, ids: Column, field: FieldSchema, plan: SearchPlan, fresh: Freshness
+) -> ShardRead:
+    """The query for what these rows hold in the field; keys of the wrong type and repeated keys are refused."""
+    is_number = isinstance(ids.values, np.ndarray)
+    if is_number is entry.primary.data_type.is_string:
+        wanted = "varchar" if entry.primary.data_type.is_string else "int64"
+        raise RequestError(f"primary key is {wanted}, but IDs type mismatch")
+    if len(np.unique(key_ranks(ids.values))) != len(ids):
+        raise RequestError("duplicate IDs found in search request")
+    listed = ids.values.tolist() if isinstance(ids.values, np.ndarray) else ids.values.to_pylist()
+    return ShardRead(
+        vchannel=entry.shards[0].vchannel,
+        level=fresh.level,
+        schema_version=entry.schema.version,
+        guarantee_timestamp=fresh.guarantee_timestamp,
+        at_timestamp=fresh.at_timestamp,
+        partition_ids=plan.read.partition_ids,
+        filter=f"{entry.primary.name} in {{ids}}",
+        templates={"ids": listed},
+        output_field_ids=(field.field_id,),
+        ignore_growing=plan.read.ignore_growing,
+    )
+
+
+def with_vectors(request: SearchRequest, field: FieldSchema, found: Found) -> tuple[SearchRequest, Rows]:
+    """The request with the rows' values as its queries, and which of the keys it names have one.
+
+    Its consistency is the moment at which the rows had these values: iterators search as of then, other searches later.
+    """
+    assert request.ids is not None
+    if found.row_count != len(request.ids):
+        raise RequestError(
+            "some of the provided primary key IDs do not exist: missing IDs = " + _missing(request.ids, found.keys)
+        )
+    row_of_key = np.argsort(np.argsort(key_ranks(request.ids.values)))
+    column = found.fields[field.field_id].take(row_of_key)
+    places = np.arange(len(column)) if column.valid is None else np.flatnonzero(column.valid)
+    vectors: Any = column.take(places).values
+    if not isinstance(vectors, np.ndarray):
+        rows = vectors.to_pylist()
+        vectors = np.empty(len(rows), object)
+        vectors[:] = rows
+    moment = Consistency(ConsistencyLevel.CUSTOMIZED, found.read_timestamp)
+    return msgspec.structs.replace(request, queries=vectors, query_type=field.data_type, consistency=moment), places
+
+
+def _missing(ids: Column, keys: Column | None) -> str:
+    asked = pa.array(ids.values)
+    kept = asked if keys is None else asked.filter(pa.compute.invert(pa.compute.is_in(asked, pa.array(keys.values))))
+    return "[" + " ".join(map(str, kept[:_LISTED_MAX].to_pylist())) + "]"
+
+
+def spread(hits: Hits, places: Rows, query_count: int) -> Hits:
+    """The hits of some queries as those of all: the others have none."""
+    if len(places) == query_count:
+        return hits
+    counts = np.zeros(query_count, np.int64)
+    counts[places] = hits.counts
+    return msgspec.structs.replace(hits, counts=counts)
+
+
+def no_hits(entry: CollectionEntry, query_count: int) -> Hits:
+    """The answer when no query has a vector."""
+    text = entry.primary.data_type.is_string
+    return empty_hits(query_count, pa.array([], pa.large_string()) if text else None)

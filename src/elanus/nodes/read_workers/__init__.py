@@ -1,0 +1,1 @@
+"""Read workers: additional processes that serve reads from a standalone server's store."""

@@ -1,0 +1,366 @@
+"""The mirrors of a store, as its owner sees them. `origin` says what a mirror is.
+
+The coordinator knows nothing of mirrors but their proxies. What it tells the owner's streaming node and query node is
+noted on the way (`border`), and a task for each mirror brings that up to the same state, shard by shard: segments are
+loaded, then the shard is served from them, then what is not needed any more is released.
+
+Mirrors may lag, since what they serve is whole: a manifest and all rows above it; and what they do not serve yet, they
+ask the owner for. Only where other partitions are to be served than before, whoever asked for that waits for them. A
+mirror that does not answer, or takes too long, is given up: it hears so with its next question, ends, and comes back as
+a new one.
+
+A mirror that follows a channel also has the growing rows of collections that are not loaded. It is told when they are
+sealed, so that it can let go of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+import msgspec
+import numpy as np
+
+from elanus.base.errors import PASSING, ElanusError, FencedError, ReplyLostError, UnavailableError
+from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.telemetry.events import Events
+from elanus.meta.follow import follow
+from elanus.meta.manifests import Manifests
+from elanus.meta.records import SHARDS, NodeRecord, ShardPointer, decode
+from elanus.meta.store import Item, MetaStore, Snapshot
+from elanus.model.channel import Position, pchannel_of
+from elanus.model.errors import ChannelNotAvailableError
+from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.protocols.codec import methods
+from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
+from elanus.nodes.protocols.prepared_search import RepeatsSegments, RepeatsShards
+from elanus.nodes.protocols.transport import Transport
+from elanus.nodes.read_workers.protocol import Records, Teller
+from elanus.wal.worker_feed import FedLog, StoredRecord
+
+if TYPE_CHECKING:
+    from elanus.wal.log import Payload
+
+T = TypeVar("T")
+
+ASK_S: Final = 2.0
+AGAIN_S: Final = 0.2
+WAIT_S_MAX: Final = 30.0
+"""How long whoever loads or releases a collection may have to wait for mirrors."""
+
+
+@dataclass(slots=True)
+class _Shard:
+    """What the owner serves of a shard, and how each of its segments was loaded."""
+
+    target: ShardTarget | None = None
+    loads: dict[int, SegmentLoad] = field(default_factory=dict)
+
+    @property
+    def is_served(self) -> bool:
+        return self.target is not None and self.target.loaded
+
+
+@dataclass(slots=True)
+class _Mirror:
+    """A mirror, and what it has by now. `due`: shards to look at; `current`: the one that is being looked at."""
+
+    number: int
+    streaming: Streaming
+    query: Query
+    proxy: ProxyCache
+    teller: Teller
+    due: dict[str, None]
+    current: str = ""
+    pchannels: set[str] = field(default_factory=set)
+    shards: dict[str, _Shard] = field(default_factory=dict)
+    job: Job | None = None
+    metrics: bytes = b""
+    turned: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set, and replaced, whenever anything of this has changed."""
+
+    def turn(self) -> None:
+        turned, self.turned = self.turned, asyncio.Event()
+        turned.set()
+
+    def mark(self, vchannel: str) -> None:
+        self.due[vchannel] = None
+        self.turn()
+
+    def serves_otherwise(self, target: ShardTarget) -> bool:
+        """Whether it serves other partitions of the shard than the target says."""
+        shard = self.shards.get(target.manifest.vchannel)
+        told = None if shard is None else shard.target
+        return told is not None and told.loaded and told.partition_ids != target.partition_ids
+
+
+class Mirrors:
+    """See the module's head; implements `origin.Origin`. Besides its own roles the owner has one query node."""
+
+    def __init__(self, doors: Doors, events: Events, manifests: Manifests, log: FedLog, transport: Transport) -> None:
+        self._doors = doors
+        self._events = events
+        self._meta: MetaStore = manifests.meta
+        self._manifests = manifests
+        self._log = log
+        self._transport = transport
+        self._shards: dict[str, _Shard] = {}
+        self._vchannels: dict[int, str] = {}
+        """By segment."""
+        self._mirrors: dict[str, _Mirror] = {}
+        self._count = 0
+        self._peers = Peers()
+        self._controls_access = False
+
+    def start(self, peers: Peers, *, controls_access: bool) -> None:
+        """Let mirrors join; their proxies are added to the coordinator's peers."""
+        self._peers = peers
+        self._controls_access = controls_access
+        self._doors.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
+        Loop(self._doors, "metrics of mirrors", self._ask, Pace(ASK_S), self._events).start()
+
+    # --- what the coordinator tells the owner's nodes ---------------------------------------------------------------
+    def border(self, role: object, protocol: type[T]) -> T:
+        """The owner's role as the coordinator is to see it. See `roles.Border`."""
+        instead: dict[str, Callable[..., Any]] = {}
+        if protocol is Streaming:
+            self._streaming = cast("Streaming", role)
+            instead = {"set_target": self._set_target}
+        elif protocol is Query:
+            self._query = cast("Query", role)
+            instead = {"load": self._load, "release": self._release}
+        return cast("T", _Noted(role, protocol, instead)) if instead else cast("T", role)
+
+    async def _load(self, load: SegmentLoad) -> None:
+        if load.coordinator_term:  # A delegator's order mends something of its own.
+            vchannel = load.manifest.vchannel
+            shard = self._shards.setdefault(vchannel, _Shard())
+            for entry in load.manifest.segments:
+                shard.loads[entry.segment_id] = load
+                self._vchannels[entry.segment_id] = vchannel
+            self._mark(vchannel)
+        await self._query.load(load)
+
+    async def _release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None:
+        for vchannel in {self._vchannels.pop(one) for one in segment_ids if one in self._vchannels}:
+            shard = self._shards[vchannel]
+            shard.loads = {one: load for one, load in shard.loads.items() if one not in segment_ids}
+            self._mark(vchannel)
+        await self._query.release(segment_ids, coordinator_term)
+
+    async def _set_target(self, target: ShardTarget) -> None:
+        await self._streaming.set_target(target)
+        if not target.ready:
+            return  # Reads wait at the owner, to whom a mirror turns that does not serve the shard.
+        vchannel = target.manifest.vchannel
+        self._shards.setdefault(vchannel, _Shard()).target = target
+        outdated = [name for name, mirror in self._mirrors.items() if mirror.serves_otherwise(target)]
+        self._mark(vchannel)
+        for name in outdated:
+            try:
+                await self._doors.tasks.timeout(WAIT_S_MAX, self._until_served(name, vchannel))
+            except TimeoutError:
+                self._give_up(name, f"it takes too long to serve {vchannel} anew")
+
+    def _mark(self, vchannel: str) -> None:
+        for mirror in self._mirrors.values():
+            mirror.mark(vchannel)
+
+    async def _until_served(self, name: str, vchannel: str) -> None:
+        """Until the mirror serves the shard as the owner does, or is given up."""
+        while (mirror := self._mirrors.get(name)) and (vchannel in mirror.due or vchannel == mirror.current):
+            await mirror.turned.wait()
+
+    # --- bringing mirrors up to it ----------------------------------------------------------------------------------
+    async def _keep(self, name: str, mirror: _Mirror) -> None:
+        while True:
+            if not mirror.due:
+                await mirror.turned.wait()
+                continue
+            vchannel = mirror.current = next(iter(mirror.due))
+            del mirror.due[vchannel]
+            try:
+                await self._bring(mirror, vchannel, self._shards.get(vchannel, _Shard()))
+            except ElanusError as error:
+                self._events.info("mirror.behind", mirror=mirror.number, shard=vchannel, error=error.message)
+                if name not in self._mirrors:
+                    return
+                await self._doors.clock.sleep(AGAIN_S)
+                mirror.due[vchannel] = None
+            mirror.current = ""
+            mirror.turn()
+            self._forget(vchannel)
+
+    async def _bring(self, mirror: _Mirror, vchannel: str, wanted: _Shard) -> None:
+        """Let the mirror serve a shard as it is wanted now; what changes meanwhile makes the shard due again."""
+        has, pchannel = mirror.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
+        target, loads = wanted.target, wanted.loads
+        missing = {id(load): load for one, load in loads.items() if has.loads.get(one) is not load}
+        for load in missing.values():
+            entries = tuple(one for one in load.manifest.segments if loads.get(one.segment_id) is load)
+            part = msgspec.structs.replace(load.manifest, segments=entries)
+            await mirror.query.load(msgspec.structs.replace(load, manifest=part))
+            has.loads.update({entry.segment_id: load for entry in entries})
+        if target is not None and target is not has.target and (target.loaded or pchannel in mirror.pchannels):
+            await mirror.streaming.follow(pchannel, target.coordinator_term)
+            mirror.pchannels.add(pchannel)
+            has.target = target
+            try:
+                await mirror.streaming.set_target(target)
+            except ElanusError as error:
+                has.target = None
+                if target.loaded or not isinstance(error, ChannelNotAvailableError):
+                    raise
+        surplus = tuple(sorted(has.loads.keys() - loads.keys()))
+        if surplus:
+            await mirror.query.release(surplus, 0)
+            has.loads = {one: load for one, load in has.loads.items() if one in loads}
+        if not loads and not wanted.is_served:
+            mirror.shards.pop(vchannel, None)
+
+    def _forget(self, vchannel: str) -> None:
+        """A shard that is not served needs no memory once every mirror knows."""
+        shard = self._shards.get(vchannel)
+        busy = any(vchannel in mirror.due or vchannel == mirror.current for mirror in self._mirrors.values())
+        if shard is not None and not shard.loads and not shard.is_served and not busy:
+            del self._shards[vchannel]
+
+    # --- rows that were sealed --------------------------------------------------------------------------------------
+    async def _follow_pointers(self) -> None:
+        async for step in follow(self._doors.clock, self._meta, SHARDS):
+            if isinstance(step, Snapshot):
+                continue  # Whoever joins begins with the manifests as they are.
+            for event in step.events:
+                await self._moved(event.key.removeprefix(SHARDS), event.item)
+
+    async def _moved(self, vchannel: str, item: Item | None) -> None:
+        """A shard has another manifest, or is gone."""
+        shard = self._shards.get(vchannel)
+        if item is None or decode(ShardPointer, item.value, item.key).dropped:
+            if shard is not None:
+                shard.target = None
+                self._mark(vchannel)
+                self._forget(vchannel)
+        elif (shard is None or not shard.is_served) and self._are_following(pchannel_of(vchannel)):
+            try:
+                head = await self._manifests.read(vchannel)
+            except ElanusError as error:
+                if error.action not in PASSING:
+                    raise
+                return  # The rows go with the next ones that are sealed.
+            shard = self._shards.setdefault(vchannel, _Shard())
+            if head is not None and not shard.is_served:
+                shard.target = ShardTarget(manifest=head.manifest, loaded=False)
+                self._mark(vchannel)
+
+    def _are_following(self, pchannel: str) -> bool:
+        return any(pchannel in mirror.pchannels for mirror in self._mirrors.values())
+
+    # --- coming and going -------------------------------------------------------------------------------------------
+    async def join(self, mirror: str, address: str) -> int:
+        known = self._mirrors.get(mirror)
+        if known is None:
+            self._count += 1
+            number = max(self._peers.streaming, default=0) + self._count
+            connect = self._transport.connect
+            roles = connect(address, Streaming), connect(address, Query), connect(address, ProxyCache)
+            due = dict.fromkeys(self._shards)
+            known = self._mirrors[mirror] = _Mirror(number, *roles, connect(address, Teller), due)
+            known.job = self._doors.tasks.spawn(self._keep(mirror, known), name=f"mirror {number}")
+        await self._until_whole(mirror)
+        proxies, records = self._listed()
+        proxies[known.number] = known.proxy
+        records[known.number] = NodeRecord(
+            role="proxy", node_id=known.number, address=address, controls_access=self._controls_access
+        )
+        self._peers.changes.notify()
+        # What was loaded meanwhile did not wait for this mirror; what is from now on will.
+        await self._until_whole(mirror)
+        return known.number
+
+    async def _until_whole(self, name: str) -> None:
+        for vchannel in list(self._shards):
+            await self._until_served(name, vchannel)
+        self._check(name)
+
+    async def leave(self, mirror: str) -> None:
+        if mirror in self._mirrors:
+            self._remove(mirror)
+
+    async def until_left(self, patience_s: float) -> None:
+        """Return when no mirror is there any more, or patience has ended."""
+
+        async def left() -> None:
+            while self._mirrors:
+                await next(iter(self._mirrors.values())).turned.wait()
+
+        with suppress(TimeoutError):
+            await self._doors.tasks.timeout(patience_s, left())
+
+    async def _ask(self) -> None:
+        for name, mirror in list(self._mirrors.items()):
+            try:
+                mirror.metrics = await mirror.teller.metrics()
+            except (UnavailableError, ReplyLostError) as error:
+                self._give_up(name, error.message)
+
+    def metrics(self) -> dict[str, bytes]:
+        """What each mirror has told of itself last, by its number."""
+        return {str(mirror.number): mirror.metrics for mirror in self._mirrors.values()}
+
+    def _give_up(self, name: str, reason: str) -> None:
+        if name in self._mirrors:
+            self._events.warning("mirror.given_up", mirror=self._mirrors[name].number, reason=reason)
+            self._remove(name)
+
+    def _remove(self, name: str) -> None:
+        mirror = self._mirrors.pop(name)
+        self._log.leave(name)
+        if mirror.job is not None:
+            mirror.job.cancel()
+        mirror.turn()
+        for listed in self._listed():
+            listed.pop(mirror.number, None)
+        self._peers.changes.notify()
+
+    def _listed(self) -> tuple[dict[int, ProxyCache], dict[int, NodeRecord]]:
+        """The coordinator's lists, of which others have live views."""
+        return cast("Any", self._peers.proxies), cast("Any", self._peers.records)
+
+    def _check(self, name: str) -> None:
+        if name not in self._mirrors:
+            raise FencedError("this mirror was given up, as it did not answer: start it anew")
+
+    # --- what mirrors ask -------------------------------------------------------------------------------------------
+    async def records(self, mirror: str, pchannel: str, after: Position) -> Records:
+        self._check(mirror)
+        found = await self._log.next(mirror, pchannel, after)
+        return Records(tuple(at for at, _ in found), tuple(map(_sent, (data for _, data in found))))
+
+    async def log_end(self, mirror: str, pchannel: str) -> Position:
+        self._check(mirror)
+        return self._log.last(pchannel)
+
+    async def item(self, key: str) -> Item | None:
+        return await self._meta.get(key)
+
+    async def items(self, prefix: str) -> tuple[Item, ...]:
+        return tuple(await self._meta.range(prefix))
+
+
+class _Noted:
+    """A role some of whose calls are answered by others."""
+
+    def __init__(self, role: object, protocol: type, instead: dict[str, Callable[..., Any]]) -> None:
+        for name in methods(protocol):
+            setattr(self, name, instead.get(name) or getattr(role, name))
+        if isinstance(role, RepeatsShards | RepeatsSegments):
+            self.repeat = role.repeat
+
+
+def _sent(data: Payload | StoredRecord) -> np.ndarray | StoredRecord:
+    return data if isinstance(data, StoredRecord) else np.frombuffer(memoryview(data), np.uint8)

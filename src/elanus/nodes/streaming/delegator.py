@@ -1,0 +1,456 @@
+"""Reads of one shard: growing segments are searched here, sealed ones by query nodes.
+
+Every part of a read sees the shard at the same moment. The read takes the timestamp of the last applied record, and the
+set of segments that belongs to it (the view), in one step. So its parts may be read side by side, however long each
+takes.
+
+*Is this node still the owner?* A newer owner could have acknowledged writes that this node does not know. So a Strong
+read first reads the channel's record, and goes on only if it still names this node's term. Reads that arrive meanwhile
+share the next look at the record. Bounded reads accept a look that is up to `BOUNDED_STALENESS_S` old. Session reads
+need one only if they ask for a timestamp above the last applied one, and Eventually reads never.
+
+*Followers.* A node that follows the channel instead looks whether the log ends where it has read to. So it can show a
+record before the owner has heard that the record is stored. For that reason an owner whose log can be followed lets a
+Strong read wait for the appends under way, and refuses it while the outcome of one is unknown.
+
+*Query nodes.* A query node must have applied all deletes up to a position that the read names. If it has not, it says
+so, is sent what it lacks, and is asked again. If a node does not have a segment, or does not answer, the shard is read
+again with the newest view, and other nodes are preferred for a while. If no other node has the segment, the node is
+told to load it at once, so that reads need not wait until the coordinator notices."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+
+from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError
+from elanus.base.runtime.interfaces import Clock, Doors
+from elanus.base.runtime.offload import HIT_US, run_weighed
+from elanus.base.telemetry.metrics import METRICS
+from elanus.expr import Filter, parse_weighed
+from elanus.index.errors import SearchParameterError
+from elanus.model.channel import ORIGIN, Position
+from elanus.model.errors import (
+    ChannelNotAvailableError,
+    CollectionNotLoadedError,
+    DeletesBehindError,
+    ReadTimeoutError,
+    SegmentNotFoundError,
+)
+from elanus.model.reads import Found, Hits, ShardRead
+from elanus.model.schema import CollectionSchema
+from elanus.model.segment import SegmentEntry
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.protocols.contracts import DeleteRange, Query, SegmentLoad, SegmentRead
+from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.interim import InterimBuilds
+from elanus.nodes.streaming.query_batching import ALONE, Asking
+from elanus.nodes.streaming.shard import Shard, View
+from elanus.objects.store import ObjectNotFoundError
+from elanus.search.execute import Execution
+from elanus.search.fulltext.bm25_stats import at_moment, weighed_alone
+from elanus.search.grouping.reduce import merge_searched
+from elanus.search.merging.query_results import merged
+from elanus.search.merging.reduce import merging_us
+from elanus.search.vector_pruning import ByNode
+from elanus.segment.deletes import Deletes, concatenate_deletes
+from elanus.segment.growing import GrowingReader
+from elanus.segment.reader import Visibility
+
+BOUNDED_STALENESS_S: Final = 5.0
+READ_ATTEMPTS_MAX: Final = 5
+READ_WAIT_S: Final = 10.0
+SUSPECT_S: Final = 1.0
+_POLL_S: Final = 0.02
+
+_SEGMENTS: Final = METRICS.counter(
+    "elanus_read_segments_total", "Sealed segments of reads, by whether they were searched or ruled out.", ("outcome",)
+)
+_ASKED_FOR: Final = _SEGMENTS.of("searched")
+_RULED_OUT: Final = _SEGMENTS.of("ruled_out")
+
+R = TypeVar("R", Hits, Found)
+
+
+class Evidence:
+    """Reads the term from one channel's record in the meta store, for many callers at once: one read is under way at a
+    time, and all who come meanwhile share the next one."""
+
+    def __init__(self, clock: Clock, read_term: Callable[[], Awaitable[int]]) -> None:
+        self._clock = clock
+        self._read_term = read_term
+        self._begun_s = float("-inf")
+        self._reading = asyncio.Lock()
+        self._count = 0
+        self._shown: int | ElanusError = -1
+
+    async def begun_after_now(self, term: int) -> None:
+        """Return once a read that began after this call has found `term` in the record; UnavailableError if it has
+        found another."""
+        seen = self._count
+        async with self._reading:
+            # Whoever waited here may find that a read began, and ended, while it waited.
+            if self._count == seen:
+                await self._read(term)
+        if isinstance(self._shown, ElanusError):
+            raise self._shown.copy()
+        if self._shown != term:
+            raise UnavailableError(f"term {term} is no longer current; the channel is being opened under another")
+
+    async def _read(self, term: int) -> None:
+        self._count += 1
+        begun_s = self._clock.monotonic_s()
+        self._shown = UnavailableError("the term could not be read")
+        try:
+            self._shown = await self._read_term()
+        except (UnavailableError, StorageError) as error:
+            self._shown = error
+        if self._shown == term:
+            self._begun_s = max(self._begun_s, begun_s)
+
+    async def at_most_old(self, term: int, seconds: float) -> None:
+        """The same, but a read that began up to `seconds` ago is enough."""
+        if self.is_older(seconds):
+            await self.begun_after_now(term)
+
+    def is_older(self, seconds: float) -> bool:
+        """Whether the last read that found the term began longer ago."""
+        return self._clock.monotonic_s() - self._begun_s > seconds
+
+
+class Delegator:
+    """Serves the shards of one channel."""
+
+    def __init__(
+        self,
+        doors: Doors,
+        channel: Channel,
+        evidence: Evidence,
+        nodes: Mapping[int, Query],
+        execution: Execution,
+        interims: InterimBuilds,
+    ) -> None:
+        self._clock = doors.clock
+        self._compute = doors.compute
+        self._tasks = doors.tasks
+        self._channel = channel
+        self._evidence = evidence
+        self._nodes = nodes
+        self._execution = execution
+        self._interims = interims
+        self._sent: dict[tuple[int, str, int], Position] = {}
+        self._suspect: dict[int, float] = {}
+        self._turn = 0
+        self.segment_ratio = 0.0
+        """See `search.nearness`."""
+
+    async def search(self, read: ShardRead, asking: Asking = ALONE) -> Hits:
+        """The best hits of the shard."""
+        vector = read.vector
+        assert vector is not None
+        _, parts = await self._read(read, asking.before(self._search_growing), asking.search)
+        if len(parts) == 1:
+            return parts[0]
+        return await run_weighed(self._compute, merging_us(parts), merge_searched, parts, vector)
+
+    async def query(self, read: ShardRead, asking: Asking = ALONE) -> Found:
+        """The matching rows of the shard in key order, or their number."""
+        shard, parts = await self._read(read, asking.before(self._query_growing), asking.query)
+        position = shard.last_position
+        if read.count_only:
+            total = sum(part.row_count for part in parts)
+            return Found(row_count=total, read_timestamp=parts[0].read_timestamp, read_position=position)
+        found = parts[0]
+        if len(parts) > 1:
+            found = await run_weighed(self._compute, merging_us(parts), merged, parts, read)
+        return msgspec.structs.replace(found, read_position=position)
+
+    # --- one read, repeated on newer views --------------------------------------------------------------------------
+    async def _read(
+        self,
+        read: ShardRead,
+        growing: Callable[[CollectionSchema, list[GrowingReader], ShardRead, Visibility], Awaitable[R]],
+        sealed: Callable[[Query, SegmentRead], Awaitable[R]],
+    ) -> tuple[Shard, list[R]]:
+        for _ in range(READ_ATTEMPTS_MAX):
+            shard = await self._prepare(read)
+            try:
+                return shard, await self._read_once(shard, read, growing, sealed)
+            except (SegmentNotFoundError, DeletesBehindError):
+                await self._clock.sleep(_POLL_S)
+        raise UnavailableError(f"{read.vchannel}: its segments keep moving")
+
+    async def _prepare(self, read: ShardRead) -> Shard:
+        """Evidence and visibility as the read's level asks; returns the shard with a view to serve."""
+        shard = self._channel.shard(read.vchannel)
+        term = self._channel.term
+        if read.level is ConsistencyLevel.STRONG:
+            await self._evidence.begun_after_now(term)
+            if self._channel.log_is_shared and not self._channel.follows:
+                # Whoever follows may have shown what this owner has put into the log and not heard of yet.
+                await self._channel.settle()
+        elif read.level is ConsistencyLevel.BOUNDED:
+            await self._evidence.at_most_old(term, BOUNDED_STALENESS_S)
+        wanted = max(read.guarantee_timestamp, read.at_timestamp)
+        if wanted > shard.last_timestamp:
+            await self._evidence.begun_after_now(term)
+            if not self._channel.follows:
+                await self._reach(shard, wanted)
+            elif read.at_timestamp > shard.last_timestamp:
+                # Only the owner can see to it that nothing more is stamped up to there.
+                raise ChannelNotAvailableError(read.vchannel)
+        if shard.view is None:
+            try:
+                await self._tasks.timeout(READ_WAIT_S, shard.wait_view())
+            except TimeoutError:
+                raise ReadTimeoutError(f"{read.vchannel} is not serviceable yet") from None
+        if shard.view is None:
+            raise CollectionNotLoadedError(shard.manifest.collection_id)
+        return shard
+
+    async def _reach(self, shard: Shard, timestamp: int) -> None:
+        """Wait until the shard is complete through `timestamp`: nothing later is stamped at or below it, and everything
+        stamped before is applied. A timestamp the oracle has not reached is waited for, within bounds, unless it is
+        far ahead."""
+        deadline_s = self._clock.monotonic_s() + READ_WAIT_S
+        while not self._channel.stamps.is_granted(timestamp):
+            await self._channel.stamps.reserve(1)
+            if self._channel.stamps.is_granted(timestamp):
+                break
+            if self._channel.stamps.is_far(timestamp) or self._clock.monotonic_s() > deadline_s:
+                raise ReadTimeoutError(f"timestamp {timestamp} lies ahead of the cluster's time")
+            await self._clock.sleep(_POLL_S)
+        self._channel.stamps.raise_floor(timestamp)
+        await self._channel.settle()
+        shard.last_timestamp = max(shard.last_timestamp, timestamp)
+
+    async def _read_once(
+        self,
+        shard: Shard,
+        read: ShardRead,
+        growing: Callable[[CollectionSchema, list[GrowingReader], ShardRead, Visibility], Awaitable[R]],
+        sealed: Callable[[Query, SegmentRead], Awaitable[R]],
+    ) -> list[R]:
+        shard.check_meaning(read)
+        schema = shard.schema
+        filter_ = None
+        if read.filter and read.terms is None:
+            filter_ = await parse_weighed(self._compute, read.filter, schema, read.templates, read.timezone, read.casts)
+        with shard.pin() as view:
+            if view is None:
+                raise SegmentNotFoundError(shard.vchannel)
+            if shard.schema is not schema:
+                shard.check_meaning(read)
+                schema, filter_ = shard.schema, None
+            _check_readable(view, read)
+            timestamp = read.at_timestamp or shard.last_timestamp
+            visibility = visibility_of(shard, view, read, timestamp)
+            _check_parameters(view, read, visibility)
+            readers: list[GrowingReader] = (
+                [] if read.ignore_growing else [s.reader() for s in view.growing if s.row_count]
+            )
+            through = max(view.manifest.flushed_through, shard.deletes.last or ORIGIN)
+            by_node = self._segments_by_node(view, visibility, filter_)
+            narrowed = msgspec.structs.replace(
+                read,
+                at_timestamp=timestamp,
+                partition_ids=visibility.partition_ids,
+                dropped_partition_ids=visibility.dropped_partitions,
+            )
+            # Taken before the first await: once a newer view is served, the shard forgets what its manifest holds.
+            unsent = {node_id: self._unsent_deletes(shard, view, node_id, through) for node_id in by_node}
+            # Growing rows count for the weights of terms, also where they are not searched.
+            if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
+                narrowed = await weighed_alone(at_moment(narrowed, timestamp), self.query)
+
+            def ask(chosen: ByNode) -> list[Awaitable[R]]:
+                calls: list[Awaitable[R]] = []
+                for node_id, segment_ids in chosen.items():
+                    _ASKED_FOR.inc(len(segment_ids))
+                    request = SegmentRead(
+                        segment_ids=segment_ids,
+                        deletes_through=through,
+                        read=narrowed,
+                        schema_version=schema.version,
+                    )
+                    calls.append(self._ask(shard, view, node_id, unsent.pop(node_id, None), request, sealed))
+                return calls
+
+            look = None if read.vector is None else view.regions.look(read.vector, by_node, self.segment_ratio)
+            calls = ask(by_node if look is None else look.first)
+            if readers or not calls:
+                # Last, so that the nodes are at work while the growing rows are searched here.
+                calls.append(growing(schema, readers, narrowed, visibility))
+            parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
+            if look is not None and read.vector is not None:
+                left = await run_weighed(self._compute, merging_us(parts), look.left, parts, read.vector)
+                _RULED_OUT.inc(len(look.others) - sum(map(len, left.values())))
+                parts += await asyncio.gather(*ask(left))
+            return parts
+
+    async def _ask(
+        self,
+        shard: Shard,
+        view: View,
+        node_id: int,
+        unsent: _Unsent | None,
+        request: SegmentRead,
+        sealed: Callable[[Query, SegmentRead], Awaitable[R]],
+    ) -> R:
+        """A query node's answer. SegmentNotFoundError where another one should be asked, DeletesBehindError where this
+        one should be asked again."""
+        try:
+            node = self._node(node_id)
+            await self._send_deletes(view, node_id, unsent)
+            try:
+                return await sealed(node, request)
+            except DeletesBehindError:
+                await self._catch_up(shard, view, node_id, request.segment_ids)
+                raise
+            except SegmentNotFoundError:
+                await self._fetch(shard, view, node_id, request.segment_ids)
+                raise
+        except (UnavailableError, ReplyLostError, SegmentNotFoundError) as error:
+            self._suspect[node_id] = self._clock.monotonic_s() + SUSPECT_S
+            raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
+
+    def _segments_by_node(
+        self, view: View, visibility: Visibility, filter_: Filter | None
+    ) -> dict[int, tuple[int, ...]]:
+        """Which node is asked for which segments: of the nodes that have one, the replica whose turn it is, but rather
+        one that answered when it was last asked. None is asked for segments of which no row can be seen and pass."""
+        by_node: dict[int, list[int]] = {}
+        self._turn += 1
+        now_s = self._clock.monotonic_s() if self._suspect else 0.0
+        needed = view.ranges.needed(filter_)
+        _RULED_OUT.inc(len(view.manifest.segments) - len(needed))
+        for entry in needed:
+            if not is_seen(entry, visibility):
+                continue
+            nodes: Sequence[int] = view.locations[entry.segment_id]
+            if len(nodes) > 1:
+                nodes = [one for one in nodes if one in self._nodes and self._suspect.get(one, 0.0) <= now_s] or nodes
+            by_node.setdefault(nodes[self._turn % len(nodes)], []).append(entry.segment_id)
+        return {node_id: tuple(ids) for node_id, ids in by_node.items()}
+
+    def _node(self, node_id: int) -> Query:
+        node = self._nodes.get(node_id)
+        if node is None:
+            raise SegmentNotFoundError(f"node {node_id}")
+        return node
+
+    # --- deletes to query nodes -------------------------------------------------------------------------------------
+    def _unsent_deletes(self, shard: Shard, view: View, node_id: int, through: Position) -> _Unsent | None:
+        """What the node was not yet sent of the deletes up to `through` that the view's manifest does not hold."""
+        after = self._sent.get((node_id, shard.vchannel, view.manifest.version), view.manifest.flushed_through)
+        parts = shard.deletes.parts_between(after, through) if through > after else []
+        return _Unsent(shard.vchannel, after, through, parts) if parts else None
+
+    async def _send_deletes(self, view: View, node_id: int, unsent: _Unsent | None) -> None:
+        if unsent is None:
+            return
+        cost_us = HIT_US * sum(map(len, unsent.parts))
+        deletes = await run_weighed(self._compute, cost_us, _joined_deletes, unsent)
+        await self._node(node_id).apply_deletes(deletes, tuple(view.locations))
+        shard_key = (node_id, deletes.vchannel)
+        self._sent = {key: at for key, at in self._sent.items() if key[:2] != shard_key}
+        self._sent[(*shard_key, view.manifest.version)] = deletes.through
+
+    async def _catch_up(self, shard: Shard, view: View, node_id: int, segment_ids: tuple[int, ...]) -> None:
+        """Let a node that lacks deletes, or segments, read them from the manifest's files; the next attempt sends the
+        rest."""
+        self._sent.pop((node_id, shard.vchannel, view.manifest.version), None)
+        entries = tuple(entry for entry in view.manifest.segments if entry.segment_id in segment_ids)
+        manifest = msgspec.structs.replace(view.manifest, segments=entries)
+        await self._node(node_id).load(SegmentLoad(schema=shard.schema, manifest=manifest))
+
+    async def _fetch(self, shard: Shard, view: View, node_id: int, segment_ids: tuple[int, ...]) -> None:
+        """Let a node load those segments that nobody else has and that it does not hold. SegmentNotFoundError."""
+        alone = tuple(one for one in segment_ids if set(view.locations[one]) == {node_id})
+        if not alone or shard.view is not view:
+            return
+        try:
+            await self._catch_up(shard, view, node_id, alone)
+        except (StorageError, ObjectNotFoundError) as error:
+            raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
+
+    # --- the growing part -------------------------------------------------------------------------------------------
+    async def _search_growing(
+        self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
+    ) -> Hits:
+        assert read.vector is not None
+        await self._interims.consider(readers, read.vector)
+        return await self._execution.search(readers, read, schema, visibility)
+
+    async def _query_growing(
+        self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
+    ) -> Found:
+        return await self._execution.query(readers, read, schema, visibility)
+
+
+class _Unsent(NamedTuple):
+    """Delete records of a shard that a node lacks: after < position <= through."""
+
+    vchannel: str
+    after: Position
+    through: Position
+    parts: Sequence[Deletes]
+
+
+def _joined_deletes(unsent: _Unsent) -> DeleteRange:
+    deletes = concatenate_deletes(unsent.parts)
+    return DeleteRange(
+        vchannel=unsent.vchannel,
+        after=unsent.after,
+        through=unsent.through,
+        keys=deletes.keys,
+        timestamps=deletes.timestamps,
+        partition_ids=deletes.partition_ids,
+    )
+
+
+def count_segments(searched: int, ruled_out: int) -> None:
+    """Tell the metrics of a read."""
+    _ASKED_FOR.inc(searched)
+    _RULED_OUT.inc(ruled_out)
+
+
+def is_seen(entry: SegmentEntry, visibility: Visibility) -> bool:
+    """Whether the read may see some row of the segment."""
+    partition_id, chosen = entry.partition_id, visibility.partition_ids
+    if partition_id in visibility.dropped_partitions or (chosen is not None and partition_id not in chosen):
+        return False
+    return entry.timestamp_min <= visibility.timestamp and entry.timestamp_max >= visibility.expire_before
+
+
+def _are_whole(view: View, by_node: Mapping[int, Sequence[int]]) -> bool:
+    """Whether one node is asked, and for all sealed segments."""
+    return [len(segment_ids) for segment_ids in by_node.values()] == [len(view.manifest.segments)]
+
+
+def _check_readable(view: View, read: ShardRead) -> None:
+    if read.at_timestamp and read.at_timestamp < view.manifest.readable_from:
+        raise ReadTimeoutError(f"timestamp {read.at_timestamp} is older than what is kept")
+    if read.at_timestamp and 0 < read.living_at_us < view.manifest.expired_us:
+        raise ReadTimeoutError("rows that have outlived their time since this read began are gone: begin again")
+
+
+def _check_parameters(view: View, read: ShardRead, visibility: Visibility) -> None:
+    """As in Milvus, a small collection has no index that could refuse them."""
+    if read.vector is None or not read.vector.refusal:
+        return
+    seen = (entry for entry in view.manifest.segments if is_seen(entry, visibility))
+    if any(index.field_id == read.vector.field_id for entry in seen for index in entry.indexes):
+        raise SearchParameterError(read.vector.refusal)
+
+
+def visibility_of(shard: Shard, view: View, read: ShardRead, timestamp: int) -> Visibility:
+    """What the read may see at that moment: of the partitions that it names those that are loaded."""
+    partition_ids = read.partition_ids
+    if view.partition_ids is not None:
+        loaded = set(view.partition_ids)
+        partition_ids = tuple(loaded if partition_ids is None else loaded.intersection(partition_ids))
+    return Visibility(timestamp, partition_ids, tuple(sorted(shard.dropped_partitions)), read.expire_before)

@@ -1,0 +1,53 @@
+"""Which guarded writes may be in one batch with the writes before them.
+
+A guard is compared with what is applied, and a batch is applied after all of it was admitted. So a guarded write joins
+a batch only if nothing in it touches a key that the write replaces. Else it begins the next one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from elanus.model.columns import Column
+from elanus.nodes.protocols.contracts import ShardWrite
+from elanus.nodes.streaming.shard import Shard
+
+KEYS_MAX: Final = 4096
+"""A batch that touches more is not looked through."""
+
+
+class TouchedKeys:
+    """Those of one batch."""
+
+    def __init__(self, shards: Mapping[str, Shard]) -> None:
+        self._shards = shards
+        self._writes: list[ShardWrite] = []
+        self._keys: set[tuple[str, Any]] = set()
+        self._count = 0
+
+    def add(self, write: ShardWrite | None) -> None:
+        """What joins the batch; None for a change of a shard, which touches everything."""
+        if write is None:
+            self._count = KEYS_MAX + 1
+            return
+        self._count += 0 if write.batch is None else write.batch.row_count
+        self._count += 0 if write.delete_keys is None else len(write.delete_keys)
+        self._writes.append(write)
+
+    def spare(self, write: ShardWrite) -> bool:
+        """Whether none of the keys that the write replaces is among them."""
+        if self._count > KEYS_MAX or write.delete_keys is None:
+            return False
+        for earlier in self._writes:
+            for keys in self._touched(earlier):
+                self._keys.update((earlier.vchannel, key) for key in keys.values.tolist())
+        self._writes.clear()
+        return self._keys.isdisjoint((write.vchannel, key) for key in write.delete_keys.values.tolist())
+
+    def _touched(self, write: ShardWrite) -> Iterator[Column]:
+        shard = self._shards.get(write.vchannel)
+        if write.delete_keys is not None:
+            yield write.delete_keys
+        if write.batch is not None and shard is not None:  # Without a shard the write is about to be refused.
+            yield write.batch.columns[shard.schema.primary.field_id]

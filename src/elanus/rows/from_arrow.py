@@ -1,0 +1,229 @@
+"""Tables of Arrow, as Parquet files and NumPy arrays give them, into columns as a request holds them.
+
+What a column may be follows its field: numbers of any width that hold the value exactly, lists of any kind for arrays
+and vectors, and for everything else the text that JSON would have.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, as_stored, from_arrow
+from elanus.model.requests import IncomingField
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
+from elanus.model.types import DataType
+from elanus.rows.defaults import filler
+from elanus.rows.from_json import SPARSE_ENTRY, WrittenValueError, dynamic_field, incoming, refuse_names, undeclared
+
+SPARSE_TYPE: Final = pa.struct([("indices", pa.large_list(pa.uint32())), ("values", pa.large_list(pa.float32()))])
+"""A column of sparse vectors as other libraries can read it."""
+_PANDAS_INDEX: Final = re.compile(r"__index_level_\d+__")
+_HALF_FLOATS: Final = (DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR)
+_NAIVE_TIME: Final = "%Y-%m-%dT%H:%M:%S"
+
+
+def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[IncomingField, ...]:
+    """The table's columns, by name. Those that no field has go to the dynamic field. WrittenValueError."""
+    fields = {field.name: field for field in schema.fields if not field.is_dynamic}
+    structs = {struct.name for struct in schema.structs}
+    columns: list[IncomingField] = []
+    others: dict[str, pa.Array] = {}
+    for name, array in zip(table.schema.names, table.columns, strict=True):
+        if name in fields:
+            columns.append(table_column(fields[name], array))
+        elif name in structs:
+            columns += [_part(field, array) for field in schema.fields_of(name)]
+        elif not _PANDAS_INDEX.fullmatch(name):
+            others[name] = array
+    if schema.dynamic is None:
+        refuse_names(others)
+    else:
+        columns.append(_dynamic(others, table.num_rows))
+    return tuple(columns)
+
+
+def _dynamic(others: dict[str, pa.Array], row_count: int) -> IncomingField:
+    documents = others.get(DYNAMIC_FIELD_NAME)
+    if len(others) == 1 and documents is not None and _is_text(documents.type):
+        return dynamic_field(from_arrow(documents.cast(pa.large_string()).cast(pa.large_binary())))
+    rows = pa.RecordBatch.from_pydict(others).to_pylist() if others else [{}] * row_count
+    return undeclared(rows, others.keys(), takes_meta=True)
+
+
+def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
+    """One column of the field's type. WrittenValueError."""
+    if pa.types.is_dictionary(array.type):
+        array = array.dictionary_decode()
+    try:
+        column = _column(field, array)
+    except pa.ArrowException as error:
+        raise WrittenValueError(f"field {field.name} takes {field.data_type.label}: {error}") from error
+    if column is None:
+        if not _is_text(array.type) and not pa.types.is_nested(array.type):
+            raise WrittenValueError(f"field {field.name} takes {field.data_type.label}, and the file has {array.type}")
+        return incoming(field, array.to_pylist())
+    return IncomingField(
+        name=field.name,
+        data_type=field.data_type,
+        column=column,
+        element_type=field.element_type,
+        dimension=field.dimension,
+    )
+
+
+def _column(field: FieldSchema, array: pa.Array) -> Column | None:
+    """None where the values have to be looked at one by one."""
+    kind, given = field.data_type, array.type
+    if pa.types.is_null(given):
+        return Column(filler(field, len(array)), np.zeros(len(array), np.bool_))
+    if kind.is_integer and (pa.types.is_integer(given) or pa.types.is_floating(given)):
+        return from_arrow(array.cast(pa.int64()))
+    if kind.is_floating and (pa.types.is_integer(given) or pa.types.is_floating(given)):
+        return from_arrow(array.cast(arrow_type(kind), safe=False))
+    if kind is DataType.BOOL and pa.types.is_boolean(given):
+        return from_arrow(array)
+    if (kind.is_string or kind in (DataType.GEOMETRY, DataType.TIMESTAMPTZ)) and _is_text(given):
+        return from_arrow(array.cast(pa.large_string()))
+    if kind is DataType.GEOMETRY and _is_bytes(given):
+        return from_arrow(array.cast(pa.large_binary()))
+    if kind is DataType.TIMESTAMPTZ:
+        return _times(array)
+    if kind is DataType.JSON:
+        return _documents(array)
+    if kind is DataType.ARRAY and _is_list(given):
+        return from_arrow(array.cast(pa.large_list(arrow_type(field.element_type))))
+    if kind in NUMPY_DTYPES and kind.is_vector and (_is_list(given) or _is_bytes(given)):
+        return _vectors(field, array)
+    if kind is DataType.SPARSE_FLOAT_VECTOR and pa.types.is_struct(given):
+        return _sparse_vectors(field, array)
+    return None
+
+
+def _is_text(given: pa.DataType) -> bool:
+    return bool(pa.types.is_string(given) or pa.types.is_large_string(given) or pa.types.is_string_view(given))
+
+
+def _is_bytes(given: pa.DataType) -> bool:
+    return bool(pa.types.is_binary(given) or pa.types.is_large_binary(given) or pa.types.is_fixed_size_binary(given))
+
+
+def _is_list(given: pa.DataType) -> bool:
+    return bool(pa.types.is_list(given) or pa.types.is_large_list(given) or pa.types.is_fixed_size_list(given))
+
+
+def _times(array: pa.Array) -> Column | None:
+    """Microseconds, or text where no time zone is known: the collection's is meant."""
+    given = array.type
+    if pa.types.is_integer(given):
+        return from_arrow(array.cast(pa.int64()))
+    if pa.types.is_date(given):
+        array = array.cast(pa.timestamp("us"))
+    if not pa.types.is_timestamp(array.type):
+        return None
+    exact = array.cast(pa.timestamp("us", array.type.tz))
+    if exact.type.tz is None:
+        return from_arrow(pc.strftime(exact, format=_NAIVE_TIME).cast(pa.large_string()))
+    return from_arrow(exact.cast(pa.int64()))
+
+
+def _documents(array: pa.Array) -> Column:
+    """Texts are JSON already; everything else becomes it."""
+    if _is_text(array.type):
+        return from_arrow(array.cast(pa.large_string()).cast(pa.large_binary()))
+    documents = [None if value is None else msgspec.json.encode(value) for value in array.to_pylist()]
+    return from_arrow(pa.array(documents, pa.large_binary()))
+
+
+def _part(field: FieldSchema, array: pa.Array) -> IncomingField:
+    """One part of an array of structs, which lies in the file as a list of structs."""
+    name = field.part_name
+    if not _is_list(array.type) or not pa.types.is_struct(array.type.value_type):
+        if not _is_text(array.type):
+            raise WrittenValueError(f"field {field.struct_name} takes a list of structs, and the file has {array.type}")
+        rows = [None if text is None else msgspec.json.decode(text) for text in array.to_pylist()]
+        return incoming(field, [None if row is None else [one.get(name) for one in row] for row in rows])
+    elements = array.flatten()
+    is_there = array.type.value_type.get_field_index(name) >= 0
+    if (array.null_count and not field.nullable) or elements.null_count or not (is_there or field.element_nullable):
+        raise WrittenValueError(f"every row of field {field.struct_name} needs a list of structs with {name}")
+    lengths = pc.fill_null(pc.list_value_length(array), 0)
+    offsets = np.concatenate(([0], np.cumsum(np.asarray(lengths), dtype=np.int64)))
+    values = pc.struct_field(elements, name) if is_there else pa.nulls(len(elements), _element_type(field))
+    nulls = array.is_null() if array.null_count else None
+    return table_column(field, pa.LargeListArray.from_arrays(pa.array(offsets), values, mask=nulls))
+
+
+def _element_type(field: FieldSchema) -> pa.DataType:
+    is_vector = field.data_type is DataType.ARRAY_OF_VECTOR
+    return pa.list_(pa.float32(), field.dimension) if is_vector else arrow_type(field.element_type)
+
+
+def _vectors(field: FieldSchema, array: pa.Array) -> Column | None:
+    """Dense vectors, from lists of numbers or from the bytes that are stored."""
+    kind = field.data_type
+    valid = None if array.null_count == 0 else np.asarray(array.is_valid())
+    present = array.drop_null()
+    if not len(present):
+        return Column(filler(field, len(array)), valid)
+    if _is_bytes(array.type):
+        lengths = np.asarray(pc.binary_length(present))
+        numbers: Any = np.frombuffer(b"".join(present.to_pylist()), np.uint8)
+    else:
+        flat = present.flatten()
+        if not pa.types.is_integer(flat.type) and not pa.types.is_floating(flat.type):
+            return None
+        if flat.null_count:
+            raise WrittenValueError(f"a vector of field {field.name} has a null among its numbers")
+        lengths, numbers = np.asarray(pc.list_value_length(present)), flat.to_numpy(zero_copy_only=False)
+    width = int(lengths[0])
+    if (lengths != width).any():
+        row = int(np.argmax(lengths != width))
+        raise WrittenValueError(f"field {field.name}: vector {row} has {lengths[row]} numbers, those before {width}")
+    is_stored = _is_bytes(array.type) or (kind in _HALF_FLOATS and numbers.dtype == np.uint8)
+    matrix = (numbers.view(NUMPY_DTYPES[kind]) if is_stored else _stored_numbers(kind, numbers)).reshape(
+        len(present), -1
+    )
+    if valid is None:
+        return Column(matrix)
+    whole = np.zeros((len(array), matrix.shape[1]), matrix.dtype)
+    whole[valid] = matrix
+    return Column(whole, valid)
+
+
+def _sparse_vectors(field: FieldSchema, array: pa.Array) -> Column | None:
+    """Sparse vectors out of two lists for each row, as in `SPARSE_TYPE`; None where the struct is another."""
+    if {part.name for part in array.type} != {part.name for part in SPARSE_TYPE}:
+        return None
+    parts = dict(zip((part.name for part in array.type), array.flatten(), strict=True))
+    indices, weights = parts["indices"], parts["values"]
+    lengths = np.asarray(pc.fill_null(pc.list_value_length(indices), 0), np.int64)
+    if (lengths != np.asarray(pc.fill_null(pc.list_value_length(weights), 0))).any():
+        raise WrittenValueError(f"field {field.name}: a sparse vector has as many indices as values")
+    entries = np.empty(int(lengths.sum()), SPARSE_ENTRY)
+    entries["index"] = indices.flatten().cast(pa.uint32())
+    entries["value"] = weights.flatten().cast(pa.float32(), safe=False)
+    owners = np.repeat(np.arange(len(array)), lengths)
+    if (np.diff(owners * (1 << 32) + entries["index"]) < 0).any():
+        entries = entries[np.lexsort((entries["index"], owners))]
+    offsets = np.concatenate(([0], np.cumsum(lengths * SPARSE_ENTRY.itemsize)))
+    rows = pa.Array.from_buffers(
+        pa.large_binary(), len(array), [None, pa.py_buffer(offsets), pa.py_buffer(entries.tobytes())]
+    )
+    return Column(rows, None if array.null_count == 0 else np.asarray(array.is_valid()))
+
+
+def _stored_numbers(kind: DataType, numbers: Any) -> Any:
+    dtype = np.dtype(NUMPY_DTYPES[kind])
+    if kind not in (DataType.INT8_VECTOR, DataType.BINARY_VECTOR):
+        return as_stored(numbers.astype(np.float32, copy=False), kind)
+    bounds = np.iinfo(dtype)
+    whole = numbers.astype(np.int64)
+    if (whole != numbers).any() or whole.min(initial=0) < bounds.min or whole.max(initial=0) > bounds.max:
+        raise WrittenValueError(f"a number of a {kind.label} is whole, and in [{bounds.min}, {bounds.max}]")
+    return whole.astype(dtype)

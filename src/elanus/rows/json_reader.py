@@ -1,0 +1,126 @@
+"""Objects out of JSON files of any size, some at a time.
+
+A file is a list of objects, an object whose `rows` is such a list, or objects one after another, as JSON lines are. A
+piece of it is looked at as an array of bytes: outside texts, brackets tell how deep each byte lies, and an object goes
+from where they first open to where all are closed. Only then each object is decoded.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.limits import MIB
+from elanus.rows.from_json import WrittenValueError
+
+PIECE_BYTES: Final = 4 * MIB
+OBJECT_BYTES_MAX: Final = 64 * MIB
+"""Of one row."""
+_HEAD_BYTES: Final = 4096
+_LIST: Final = re.compile(rb'(?:\xef\xbb\xbf)?\s*(\{\s*"rows"\s*:\s*)?\[')
+_QUOTE, _BACKSLASH, _OPENING = ord('"'), ord("\\"), ord("{")
+_STEPS: Final = np.zeros(256, np.int8)
+_STEPS[[ord(one) for one in "[{"]] = 1
+_STEPS[[ord(one) for one in "]}"]] = -1
+_BETWEEN: Final = np.zeros(256, np.bool_)
+_BETWEEN[[ord(one) for one in " \t\r\n,"]] = True
+_OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
+
+
+class Spans(NamedTuple):
+    """Where objects begin and end in a piece. `closed`: where the list around them ends, -1 where it goes on."""
+
+    starts: npt.NDArray[np.int64]
+    ends: npt.NDArray[np.int64]
+    closed: int
+
+
+def json_objects_of(
+    data: memoryview,
+    *,
+    are_lines: bool,
+    piece_bytes: int = PIECE_BYTES,
+    decode: Callable[[memoryview], dict[str, Any]] = _OBJECT.decode,
+) -> Iterator[list[dict[str, Any]]]:
+    """The objects of a file in their order, a piece at a time. `are_lines`: an object with `rows` is a row as any.
+    `decode` raises ValueError for what is none. WrittenValueError."""
+    head = None if are_lines else _LIST.match(bytes(data[:_HEAD_BYTES]))
+    at = head.end() if head else 3 * (bytes(data[:3]) == b"\xef\xbb\xbf")
+    size, count = piece_bytes, 0
+    while at < len(data):
+        piece = data[at : at + size]
+        spans = object_spans(np.frombuffer(piece, np.uint8), count)
+        if len(spans.starts):
+            yield [
+                _decoded(piece[start:end], count + place, decode)
+                for place, (start, end) in enumerate(zip(spans.starts.tolist(), spans.ends.tolist(), strict=True))
+            ]
+            count += len(spans.starts)
+        if spans.closed >= 0:
+            return _check_end(bytes(data[at + spans.closed :][:_HEAD_BYTES]), head, count)
+        if len(spans.ends):
+            at, size = at + int(spans.ends[-1]), piece_bytes
+        elif at + size >= len(data):
+            break
+        elif size >= OBJECT_BYTES_MAX:
+            raise WrittenValueError(f"row {count} is larger than {OBJECT_BYTES_MAX // MIB} MB")
+        else:
+            size *= 2
+    if head is not None or bytes(data[at : at + _HEAD_BYTES]).strip():
+        raise WrittenValueError(f"the file ends within row {count}, or before its list does")
+
+
+def _check_end(rest: bytes, head: re.Match[bytes] | None, count: int) -> None:
+    expected = b"" if head is None else b"]}" if head[1] else b"]"
+    if head is None or b"".join(rest.split()) != expected:
+        raise WrittenValueError(f"after row {count - 1} there is {rest[:40].decode(errors='replace')!r}")
+
+
+def _decoded(text: memoryview, row: int, decode: Callable[[memoryview], dict[str, Any]]) -> dict[str, Any]:
+    try:
+        return decode(text)
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors, too
+        raise WrittenValueError(f"row {row} is no JSON object: {error}") from error
+
+
+def object_spans(piece: npt.NDArray[np.uint8], first: int = 0) -> Spans:
+    """The whole objects in a piece that begins between two. `first`: the number of its first object, for errors."""
+    steps = _STEPS[piece]
+    steps[_in_texts(piece)] = 0
+    depth = np.cumsum(steps, dtype=np.int32)
+    below = np.flatnonzero(depth < 0)
+    closed = int(below[0]) if len(below) else -1
+    end = closed if closed >= 0 else len(piece)
+    starts = np.flatnonzero((steps[:end] == 1) & (depth[:end] == 1))
+    ends = np.flatnonzero((steps[:end] == -1) & (depth[:end] == 0)) + 1
+    starts = starts[: len(ends)]
+    looked_at = end if closed >= 0 else int(ends[-1]) if len(ends) else 0
+    between = depth[:looked_at] == 0
+    between[ends - 1] = False
+    stray = np.flatnonzero(between & ~_BETWEEN[piece[:looked_at]])
+    if len(stray) or (piece[starts] != _OPENING).any():
+        at = int(stray[0]) if len(stray) else int(starts[piece[starts] != _OPENING][0])
+        shown = piece[at : at + 40].tobytes().decode(errors="replace")
+        raise WrittenValueError(
+            f"row {first + int(np.searchsorted(ends, at, side='right'))} is no JSON object: {shown!r}"
+        )
+    return Spans(starts, ends, closed)
+
+
+def _in_texts(piece: npt.NDArray[np.uint8]) -> npt.NDArray[np.bool_]:
+    """The bytes of texts, from the first quote on, without the last one."""
+    quotes = piece == _QUOTE
+    escapes = piece == _BACKSLASH
+    if escapes.any():
+        # A quote after an odd number of backslashes is part of the text.
+        places = np.flatnonzero(quotes)
+        others = np.maximum.accumulate(np.where(escapes, -1, np.arange(len(piece))))
+        before = places - 1
+        runs = np.where(before >= 0, before - others[before], 0)
+        quotes[places[runs % 2 == 1]] = False
+    return np.logical_xor.accumulate(quotes)

@@ -1,0 +1,103 @@
+"""The columns that a request brings, each checked against its field. Everything that can be wrong with them is found
+here, before ids are drawn or anything is written."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from elanus.model.columns import Column
+from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.requests import IncomingField, InsertRequest
+from elanus.model.schema import FieldSchema
+from elanus.rows.defaults import EMPTY_OBJECT, filled
+from elanus.rows.rules import RowRules
+from elanus.rows.structs import check_lengths
+from elanus.rows.validate_column import check_dynamic_keys, checked_values, type_mismatch
+
+
+def sent_columns(rules: RowRules, request: InsertRequest, *, is_upsert: bool) -> dict[str, Column]:
+    """The columns of the request by field name, each checked; fields not sent are absent.
+
+    Nulls of fields with a default are filled already.
+    """
+    if request.row_count <= 0:
+        raise BadParameterError("num_rows should be greater than 0", expected="> 0", actual=request.row_count)
+    sent = _by_name(rules, request)
+    if not is_upsert:
+        _check_surplus(rules, sent)
+    _check_primary(rules, sent, is_upsert=is_upsert)
+    columns: dict[str, Column] = {}
+    accepted = sum(1 for field in rules.schema.fields if not field.is_function_output)
+    if len(sent) > accepted:
+        raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
+    for name, incoming in sent.items():
+        field = rules.fields.get(name)
+        if field is None:
+            raise RequestError(f"fieldName {name} not exist in collection schema")
+        if field.is_function_output:
+            raise BadParameterError(f"field {name} is filled by a function: leave it out")
+        columns[name] = _checked(field, incoming, request.row_count, rules.timezone)
+    check_lengths(rules.fields, columns, [struct.name for struct in rules.schema.structs])
+    if rules.dynamic is not None and rules.dynamic.name in columns:
+        dynamic = columns[rules.dynamic.name]
+        check_dynamic_keys(dynamic.values, frozenset(rules.fields))
+    return columns
+
+
+def _by_name(rules: RowRules, request: InsertRequest) -> dict[str, IncomingField]:
+    sent: dict[str, IncomingField] = {}
+    for incoming in request.fields:
+        name = incoming.name
+        if incoming.is_dynamic:
+            if rules.dynamic is None:
+                raise RequestError("without dynamic schema enabled, the field name cannot be set to $meta")
+            name = rules.dynamic.name
+        if name in sent:
+            raise BadParameterError(f"duplicated field {name} found")
+        sent[name] = incoming
+    return sent
+
+
+def _check_surplus(rules: RowRules, sent: Mapping[str, IncomingField]) -> None:
+    """Not more columns than there are fields to be sent; an automatic key is none of them unless it may be given."""
+    given = rules.allows_given_ids or not rules.primary.auto_id
+    accepted = sum(not field.is_function_output and (given or not field.is_primary) for field in rules.schema.fields)
+    if len(sent) > accepted:
+        raise BadParameterError("more fieldData has pass in", expected=accepted, actual=len(sent))
+
+
+def _check_primary(rules: RowRules, sent: Mapping[str, IncomingField], *, is_upsert: bool) -> None:
+    primary = rules.primary
+    if is_upsert and primary.name not in sent:
+        raise BadParameterError(f"must assign pk when upsert, primary field: {primary.name}")
+    if primary.auto_id and primary.name in sent and not is_upsert and not rules.allows_given_ids:
+        raise BadParameterError(
+            "can not assign primary field data when auto id enabled and allow_insert_auto_id is false " + primary.name
+        )
+
+
+def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: str) -> Column:
+    column = incoming.column
+    if not len(column) and field.data_type.is_vector:
+        type_mismatch(field)
+    if len(column) != row_count:
+        raise BadParameterError(
+            f"the num_rows ({len(column)}) of field ({field.name}) is not equal to passed num_rows ({row_count})",
+            expected=row_count,
+            actual=len(column),
+        )
+    if incoming.data_type is not field.data_type:
+        type_mismatch(field)
+    valid = column.valid
+    if valid is not None and field.is_dynamic:
+        column = filled(field, column, EMPTY_OBJECT)
+    elif valid is not None and not field.nullable and field.default is None:
+        raise BadParameterError(
+            f"the length of valid_data of field({field.name}) is wrong", expected=0, actual=len(valid)
+        )
+    checked = checked_values(field, column, zone)
+    if checked.valid is None:
+        return checked
+    if field.default is not None:
+        return filled(field, checked, field.default)
+    return Column(checked.values) if checked.valid.all() else checked

@@ -1,0 +1,1 @@
+"""BM25 statistics and full-text search across segments."""

@@ -1,0 +1,83 @@
+"""A light search of one query over the postings of several segments, as one search.
+
+What follows from the query and its parameters alone is worked out once, and no segment looks for rows that are worse
+than the k best of another. So a further segment costs little more than its kernel. It finds what `execute` finds
+segment by segment, which serves all other searches: those for more than the best rows, and those that take long, as
+threads can share them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from elanus.base.runtime.offload import BYTE_US, HIT_US, INLINE_US_MAX
+from elanus.index.columns.sparse import query_terms
+from elanus.index.contract import Floats, RowMask, SearchParams
+from elanus.index.inverted_index.sparse_index import PostingsIndex, Scoring
+from elanus.model.columns import Column
+from elanus.model.reads import Hits, ShardRead, VectorQuery
+from elanus.search.merging.reduce import merge_hits
+from elanus.segment.reader import SegmentReader
+
+SEGMENT_US: Final = 40.0
+"""What a segment costs beside its lists and its hits."""
+
+
+class SegmentPostings(NamedTuple):
+    """Those of one segment, with the rows that may be found (None: all)."""
+
+    reader: SegmentReader
+    postings: PostingsIndex
+    mask: RowMask | None
+
+
+def postings_of(readers: Sequence[SegmentReader], vector: VectorQuery) -> list[PostingsIndex] | None:
+    """Those of each segment; None where the search is not for this way."""
+    if len(vector.queries) != 1 or vector.queries.dtype != np.uint32 or not vector.is_plain:
+        return None
+    found: list[PostingsIndex] = []
+    for reader in readers:
+        index = None if reader.may_repeat_keys else reader.index(vector.field_id)
+        if not isinstance(index, PostingsIndex) or index.metric != vector.metric:
+            return None
+        found.append(index)
+    return found
+
+
+def search_postings(segments: Sequence[SegmentPostings], read: ShardRead, params: SearchParams) -> Hits | None:
+    """The best hits of all segments, each key once; None where there is nothing to search, or too much for the event
+    loop. `params`: those of the index and the range."""
+    vector = read.vector
+    assert vector is not None
+    terms, field_ids = query_terms(vector.queries[0]), read.output_field_ids
+    segments = [one for one in segments if one.mask is None or one.mask.count]
+    asked = [one.postings.lists(*terms) for one in segments]
+    cost_us = sum(one.postings.lists_cost_us(lists, one.mask) for one, lists in zip(segments, asked, strict=True))
+    row_bytes = sum(one.reader.value_bytes(field_id) for one in segments for field_id in field_ids)
+    cost_us += len(segments) * (SEGMENT_US + HIT_US * vector.k) + BYTE_US * row_bytes * vector.k
+    if not segments or cost_us > INLINE_US_MAX:
+        return None
+    scoring, parts = Scoring.of(params, segments[0].postings.metric), list[Hits]()
+    for one, lists in zip(segments, asked, strict=True):
+        scores, rows = one.postings.best(lists, vector.k, one.mask, scoring)
+        if len(rows) == vector.k:
+            scoring = scoring._replace(floor=max(scoring.floor, _below(scores)))
+        parts.append(
+            Hits(
+                counts=np.array([len(rows)]),
+                keys=Column(one.reader.keys).take(rows),
+                scores=scores,
+                fields={field_id: one.reader.column(field_id).take(rows) for field_id in field_ids},
+                read_timestamp=read.at_timestamp,
+                searched_row_count=one.reader.row_count,
+            )
+        )
+    return merge_hits(parts, 1, vector.k, larger_is_better=True)
+
+
+def _below(scores: Floats) -> float:
+    """The next number below the worst score: who is as good may have a smaller key."""
+    return float(np.nextafter(scores.min(), np.float32(-np.inf)))

@@ -1,0 +1,1 @@
+"""Grouped search: the best hits for each value of a field."""

@@ -1,0 +1,42 @@
+"""Hits of elements turned into hits of rows: what the found elements of a row come to together."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from elanus.functions.rankers import AVERAGE, MAX, SUM
+from elanus.model.reads import Hits
+from elanus.search.merging.reduce import key_ranks, position_in_run, queries_of, taken
+
+
+class Collapse(NamedTuple):
+    """A row's score is the best (`max`), the sum or the mean (`avg`) of those of its best `top` elements (0: all)."""
+
+    strategy: str = MAX
+    top: int = 0
+
+
+BEST: Final = Collapse()
+
+
+def collapsed(hits: Hits, how: Collapse, *, larger_is_better: bool) -> Hits:
+    """Each row once for each query, best first, with the values of its best element. Other hits are unchanged."""
+    if hits.elements is None or not len(hits.scores):
+        return msgspec.structs.replace(hits, elements=None)
+    queries, ranks = queries_of([hits], len(hits.counts)), key_ranks(hits.keys.values)
+    sign = np.float32(-1 if larger_is_better else 1)
+    by_row = np.lexsort((sign * hits.scores, ranks, queries))
+    changes = (queries[by_row][1:] != queries[by_row][:-1]) | (ranks[by_row][1:] != ranks[by_row][:-1])
+    places = position_in_run(np.cumsum(np.r_[False, changes]))
+    by_row = by_row[places < (how.top or len(by_row))]
+    starts = np.flatnonzero(places[places < (how.top or len(places))] == 0)
+    best, scores = by_row[starts], hits.scores[by_row[starts]]
+    if how.strategy in (SUM, AVERAGE):
+        scores = np.add.reduceat(hits.scores[by_row], starts)
+    if how.strategy == AVERAGE:
+        scores = scores / np.diff(starts, append=len(by_row)).astype(np.float32)
+    order = np.lexsort((ranks[best], sign * scores, queries[best]))
+    return msgspec.structs.replace(taken(hits, queries, best[order]), scores=scores[order], elements=None)

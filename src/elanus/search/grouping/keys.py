@@ -1,0 +1,150 @@
+"""What a grouped search groups by: values of a field, of several fields, or of a JSON path as values of one type.
+
+A search that has to know the groups of all rows of a segment takes long the first time, as all values are compared.
+Nothing changes in a sealed segment, so it keeps them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.base.runtime.offload import HIT_US
+from elanus.expr.column_source import Scope
+from elanus.expr.execution import json_shredding
+from elanus.index.contract import RowMask
+from elanus.model.columns import NUMPY_DTYPES, Column, Rows
+from elanus.model.errors import RequestError
+from elanus.model.reads import Grouping
+from elanus.model.types import DataType
+from elanus.search.grouping.reduce import Codes, group_codes, is_among
+from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
+
+KNOWN_ROW_US: Final = 0.003
+"""A row's share of what is asked about groups that are known."""
+
+
+def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Column:
+    """The value of each of these rows; null where there is none of the wanted type."""
+    if grouping.further_field_ids:
+        field_ids = (grouping.field_id, *grouping.further_field_ids)
+        return Column(joined_values([reader.column(field_id).take(rows) for field_id in field_ids]))
+    if not grouping.path:
+        return reader.column(grouping.field_id).take(rows)
+    found = json_shredding.scalars(Scope(reader, rows), grouping.field_id, grouping.path, texts=True)
+    kinds = found.kinds
+    if grouping.data_type is DataType.NONE:
+        return _texts(found)
+    if grouping.data_type.is_string:
+        column = Column(found.strings, kinds == json_shredding.STRING)
+    else:
+        wanted = json_shredding.BOOL if grouping.data_type is DataType.BOOL else json_shredding.INTEGER
+        column = _numbers(found.integers, kinds == wanted, grouping.data_type)
+    if grouping.is_strict_cast and column.valid is not None and not column.valid.all():
+        raise RequestError(f"failed to cast json value to {grouping.data_type.label}, wrong json data inner type")
+    return column
+
+
+def joined_values(columns: Sequence[Column]) -> pa.Array:
+    """The values of each row as one string of bytes; two are equal iff all values are."""
+    count = len(columns[0])
+    parts: list[pa.Array] = []
+    for column in columns:
+        has_value = np.ones(count, np.int64) if column.valid is None else column.valid.astype(np.int64)
+        if isinstance(column.values, np.ndarray):
+            parts += [_fixed(has_value), _fixed(column.values.astype(np.int64) * has_value)]
+        else:
+            texts = column.values.cast(pa.large_binary())
+            if column.valid is not None:
+                texts = pc.if_else(pa.array(column.valid), texts, pa.scalar(b"", pa.large_binary()))
+            # The length tells where the text ends.
+            parts += [_fixed(has_value), _fixed(np.asarray(pc.binary_length(texts)).astype(np.int64)), texts]
+    return pc.binary_join_element_wise(*parts, pa.scalar(b"", pa.large_binary()))
+
+
+def _fixed(numbers: npt.NDArray[np.int64]) -> pa.Array:
+    """The eight bytes of each number."""
+    offsets = np.arange(len(numbers) + 1) * numbers.itemsize
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(np.ascontiguousarray(numbers))]
+    return pa.Array.from_buffers(pa.large_binary(), len(numbers), buffers)
+
+
+def _numbers(integers: npt.NDArray[np.int64], valid: npt.NDArray[np.bool_], data_type: DataType) -> Column:
+    values = np.where(valid, integers, 0).astype(NUMPY_DTYPES[data_type])
+    return Column(values, valid)
+
+
+def _texts(found: json_shredding.Shred) -> Column:
+    """Any scalar as text: strings as they are, numbers and truth values as JSON writes them."""
+    kinds = found.kinds
+    truths = pa.array(["false", "true"], pa.large_string())
+    texts = pc.if_else(pa.array(kinds == json_shredding.STRING), found.strings, pa.scalar("", pa.large_string()))
+    texts = pc.if_else(pa.array(kinds == json_shredding.BOOL), truths.take(pa.array(found.integers & 1)), texts)
+    texts = pc.if_else(
+        pa.array(kinds == json_shredding.INTEGER), pa.array(found.integers).cast(pa.large_string()), texts
+    )
+    texts = pc.if_else(pa.array(kinds == json_shredding.FLOAT), pa.array(found.numbers).cast(pa.large_string()), texts)
+    if found.lists is not None:
+        return Column(
+            texts, (kinds != json_shredding.MISSING) & (kinds != json_shredding.OBJECT) & (kinds != json_shredding.LIST)
+        )
+    return Column(texts, (kinds != json_shredding.MISSING) & (kinds < json_shredding.LIST))
+
+
+# --- of all rows ----------------------------------------------------------------------------------------------------
+class RowGroups(NamedTuple):
+    """The groups of all rows of a segment, by number: the one of each row, and a row of each."""
+
+    codes: Codes
+    examples: Rows
+
+    @property
+    def nbytes(self) -> int:
+        """Size in memory."""
+        return self.codes.nbytes + self.examples.nbytes
+
+
+def known_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None:
+    """Those that an earlier search of this sealed segment had to know."""
+    return reader.shreds.get(_key(grouping), RowGroups) if isinstance(reader, SealedSegment) else None
+
+
+def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
+    """The groups of all rows. A value of another type is an error only where it is found, so it is null here."""
+    known = known_groups(reader, grouping)
+    if known is not None:
+        return known
+    codes = group_codes(group_values(reader, _lenient(grouping), np.arange(reader.row_count))) + 1  # null is 0
+    examples = np.zeros(int(codes.max(initial=-1)) + 1, np.int64)
+    examples[codes] = np.arange(len(codes))
+    found = RowGroups(codes, examples)
+    if isinstance(reader, SealedSegment):
+        reader.shreds.put(_key(grouping), found)
+    return found
+
+
+def row_groups_us(reader: SegmentReader, grouping: Grouping) -> float:
+    """About what it takes to get them and to choose rows by them."""
+    return reader.row_count * (HIT_US if known_groups(reader, grouping) is None else KNOWN_ROW_US)
+
+
+def rows_among(reader: SegmentReader, grouping: Grouping, wanted: Column, mask: RowMask | None) -> RowMask:
+    """Of the rows in `mask` (None: all) those in groups of the wanted values."""
+    groups = row_groups(reader, grouping)
+    keep = is_among(group_values(reader, _lenient(grouping), groups.examples), wanted)[groups.codes]
+    return RowMask.of(keep if mask is None else keep & mask.keep)
+
+
+def _lenient(grouping: Grouping) -> Grouping:
+    return msgspec.structs.replace(grouping, is_strict_cast=False)
+
+
+def _key(one: Grouping) -> tuple[object, ...]:
+    return ("groups", one.field_id, one.further_field_ids, one.path, one.data_type)

@@ -1,0 +1,179 @@
+"""Grouping hits by a value they share: which rows stay, and in which order.
+
+Groups stand in the order of their best hit, a group's hits together and best first, ties by key. Of equal keys the best
+hit counts, whichever group it is in; null is a value like any other. A group that is among the best `limit` of all is
+among the best `limit` of every part that holds its best hit, so parts may be cut before they are merged. A part may
+cut members of a group whose best hit lies in another part: such groups may come out less full than they could, or with
+members that are not their nearest, until they are asked for by name (`Grouping.among`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.base.errors import check
+from elanus.model.columns import Column, Mask, Rows
+from elanus.model.reads import Hits, VectorQuery
+from elanus.search.merging.reduce import (
+    best_rows,
+    hit_ranks,
+    joined,
+    key_ranks,
+    merge_hits,
+    position_in_run,
+    queries_of,
+    taken,
+)
+
+_ARROW_ENCODES_FROM: Final = 1 << 12
+"""Numbers from which a hash table is faster than sorting them."""
+
+Codes = npt.NDArray[np.int64]
+
+
+def group_codes(column: Column) -> Codes:
+    """Integers that are equal iff the values are; null has one of its own."""
+    values = column.values
+    if isinstance(values, np.ndarray) and len(values) < _ARROW_ENCODES_FROM:
+        codes = np.unique(values, return_inverse=True)[1].astype(np.int64)
+    elif isinstance(values, np.ndarray):
+        codes = np.asarray(pa.array(values).dictionary_encode().indices).astype(np.int64)
+    else:
+        codes = np.asarray(values.dictionary_encode().indices).astype(np.int64)
+    return codes if column.valid is None else np.where(column.valid, codes, -1)
+
+
+def gathered(codes: Codes) -> tuple[Rows, Rows]:
+    """The places of equal codes, which are not negative, together: first those of the code that comes first. Beside
+    them how many places each code has."""
+    # Numbers of two bytes are sorted in one pass.
+    sortable = codes.astype(np.uint16) if codes.max(initial=0) < 1 << 16 else codes
+    order = np.argsort(sortable, kind="stable")
+    begins = np.ones(len(codes), np.bool_)
+    np.not_equal(codes[order[1:]], codes[order[:-1]], out=begins[1:])
+    starts, counts = np.flatnonzero(begins), np.bincount(np.cumsum(begins) - 1)
+    by_first = np.argsort(order[starts])
+    counts = counts[by_first]
+    return order[np.repeat(starts[by_first], counts) + places_within(counts)], counts
+
+
+def places_within(counts: Rows) -> Rows:
+    """0, 1, 2 and so on for each of these runs."""
+    ends = np.cumsum(counts)
+    return np.asarray(np.arange(ends[-1] if len(ends) else 0) - np.repeat(ends - counts, counts))
+
+
+def grouped_rows(kept: Rows, queries: Rows, codes: Codes, limit: int, size: int) -> tuple[Rows, Rows]:
+    """Of `kept` rows, in order (query, badness): those of each query's first `limit` groups, `size` of each at most, in
+    groups. Beside them each row's place in its group."""
+    owners, groups = queries[kept], codes[kept] + 1  # null is 0
+    by_group, counts = gathered(owners * (groups.max(initial=0) + 1) + groups)
+    member = places_within(counts)
+    is_wanted = position_in_run(owners[by_group[member == 0]]) < limit
+    chosen = np.flatnonzero(np.repeat(is_wanted, counts) & (member < size))
+    return kept[by_group[chosen]], member[chosen]
+
+
+def is_among(column: Column, wanted: Column) -> Mask:
+    """Which values are one of the wanted; null is where null is wanted."""
+    values, real = column.values, wanted.values
+    if wanted.valid is not None:
+        real = wanted.take(np.flatnonzero(wanted.valid)).values
+    if isinstance(values, np.ndarray):
+        found = np.isin(values, real)
+    else:
+        found = np.asarray(pc.is_in(values, real).to_numpy(zero_copy_only=False), np.bool_)
+    if column.valid is None:
+        return found
+    wants_null = wanted.valid is not None and not wanted.valid.all()
+    return np.where(column.valid, found, wants_null)
+
+
+def merge_searched(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
+    """The partial results of a search, grouped or not, as one."""
+    query_count, larger_is_better = len(vector.queries), vector.larger_is_better
+    if vector.grouping is None:
+        return merge_hits(parts, query_count, vector.k, larger_is_better)
+    return merge_groups(parts, query_count, vector, larger_is_better)
+
+
+def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, larger_is_better: bool) -> Hits:
+    """The best `vector.k` groups per query of several grouped results (at least one)."""
+    assert vector.grouping is not None
+    hits = joined([part for part in parts if len(part.scores)] or parts[:1])
+    queries = queries_of([part for part in parts if len(part.scores)] or parts[:1], query_count)
+    costs = -hits.scores if larger_is_better else hits.scores
+    ranks = hit_ranks(key_ranks(hits.keys.values), hits.elements)
+    kept = best_rows(queries, costs, ranks, len(queries))
+    codes = group_codes(groups_of(hits))
+    rows, _ = grouped_rows(kept, queries, codes, vector.k, vector.grouping.size)
+    # Elements are in groups by their row, which no other part has.
+    may_miss = vector.grouping.is_strict and vector.grouping.size > 1 and len(parts) > 1 and hits.elements is None
+    return msgspec.structs.replace(
+        taken(hits, queries, rows),
+        read_timestamp=max(part.read_timestamp for part in parts),
+        searched_row_count=sum(part.searched_row_count for part in parts),
+        may_miss_nearer=any(part.may_miss_nearer for part in parts)
+        or (may_miss and _may_miss_nearer(parts, vector.k, queries, codes, costs, rows)),
+    )
+
+
+def _may_miss_nearer(
+    parts: Sequence[Hits], limit: int, queries: Rows, codes: Codes, costs: npt.NDArray[np.float32], rows: Rows
+) -> bool:
+    """Whether a part may have cut a nearer row than one of the chosen ones, which are `rows` of all parts' hits.
+
+    A part with as many groups as it may tell has cut others, whose rows are no nearer than the best of its last one."""
+    owned = queries * (codes.max(initial=0) + 2) + codes + 1  # null is 0
+    start = 0
+    for part in parts:
+        stop = start + len(part.scores)
+        if stop > start:
+            firsts = start + np.flatnonzero(group_begins(part))
+            place = position_in_run(queries[firsts])
+            last = firsts[place == limit - 1]
+            cut_from = np.full(len(part.counts), np.inf)
+            cut_from[queries[last]] = costs[last]
+            doubtful = rows[costs[rows] >= cut_from[queries[rows]]]
+            if not np.isin(owned[doubtful], owned[start:stop]).all():
+                return True
+        start = stop
+    return False
+
+
+def groups_of(hits: Hits) -> Column:
+    """The groups of a grouped result."""
+    check(hits.groups is not None or not len(hits.scores), "hits of a grouped search come without their groups")
+    return Column(np.empty(0, np.int64)) if hits.groups is None else hits.groups
+
+
+def group_begins(hits: Hits) -> Mask:
+    """Which hits of a grouped result are the first ones of their groups."""
+    begins = _changes(groups_of(hits))
+    stops = np.cumsum(hits.counts)[:-1]
+    begins[stops[stops < len(begins)]] = True
+    return begins
+
+
+def _changes(column: Column) -> Mask:
+    """Which values differ from the one before; the first one does."""
+    values, valid, found = column.values, column.valid, np.ones(len(column), np.bool_)
+    found[1:] = values[1:] != values[:-1] if isinstance(values, np.ndarray) else pc.not_equal(values[1:], values[:-1])
+    if valid is not None:
+        found[1:] = np.where(valid[1:] & valid[:-1], found[1:], valid[1:] != valid[:-1])
+    return found
+
+
+def group_positions(hits: Hits) -> Rows:
+    """For each hit of a grouped result the place of its group within its query."""
+    number = np.cumsum(group_begins(hits)) - 1
+    firsts = np.cumsum(hits.counts) - hits.counts
+    has_hits = hits.counts > 0
+    return np.asarray(number - np.repeat(number[firsts[has_hits]], hits.counts[has_hits]))

@@ -1,0 +1,166 @@
+"""Facets: the hits of a search put in buckets by the values of fields, level within level.
+
+The hits are taken query by query, better ones first. A level puts those of each parent (at the first level, of each
+query) into one bucket for each combination of values, NULL being a value like any other. It computes metrics of every
+bucket, puts the buckets in order, keeps the first `size` of each parent, and hands their hits on to the next level.
+Buckets that nothing orders stand as their first hits do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from elanus.model.columns import Column, Rows
+from elanus.model.reads import Aggregate, Hits, OrderKey
+from elanus.search.grouping.reduce import Codes, gathered, group_begins, group_codes
+from elanus.search.merging.order_by import sorted_within
+from elanus.search.merging.reduce import position_in_run, queries_of
+
+SCORE_ID: Final = -1
+"""Stands among a hit's fields for its score."""
+COUNT_ID: Final = 0
+"""Stands among what buckets are ordered by for the number of their hits."""
+
+
+def metric_id(place: int) -> int:
+    """Stands among what buckets are ordered by for the metric at that place."""
+    return -1 - place
+
+
+class BoundLevel(NamedTuple):
+    """A `BucketLevel` in ids of fields. `order` is by key fields, `COUNT_ID` or a `metric_id`; `sort`, the order of the
+    `top` hits that are shown of each bucket, by fields or `SCORE_ID`."""
+
+    key_ids: tuple[int, ...]
+    size: int
+    metrics: tuple[Aggregate, ...] = ()
+    order: tuple[OrderKey, ...] = ()
+    top: int = 0
+    sort: tuple[OrderKey, ...] = ()
+
+
+class Buckets(NamedTuple):
+    """The buckets of one level, those of a parent together: `per_parent` says how many each has. `hits` are the numbers
+    of the hits that are shown, `per_bucket` of each."""
+
+    per_parent: Rows
+    keys: tuple[Column, ...]
+    counts: Rows
+    metrics: tuple[Column, ...]
+    per_bucket: Rows
+    hits: Rows
+
+
+def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = None) -> list[Buckets]:
+    """The buckets of all levels. The hits bring all fields that the levels name; `order` are their numbers in order,
+    None if they stand in it, or in groups by all fields of the only level."""
+    columns = {**hits.fields, SCORE_ID: Column(hits.scores)}
+    rows = np.arange(len(hits.scores)) if order is None else order
+    parents, parent_count = queries_of([hits], len(hits.counts))[rows], len(hits.counts)
+    if order is None and len(levels) == 1 and hits.groups is not None:
+        counts = np.diff(np.flatnonzero(group_begins(hits)), append=len(rows))
+        return [_filled(columns, levels[0], _Together(rows, parents, rows, counts), parent_count)[0]]
+    found = []
+    for level in levels:
+        codes = _codes(parents, [columns[field_id] for field_id in level.key_ids], rows)
+        buckets, rows, parents = _filled(columns, level, _Together(rows, parents, *gathered(codes)), parent_count)
+        parent_count = len(buckets.counts)
+        found.append(buckets)
+    return found
+
+
+class _Together(NamedTuple):
+    """Rows, each with its parent's number; `by_bucket` their places with those of each bucket together, `counts` how
+    many each bucket has."""
+
+    rows: Rows
+    parents: Rows
+    by_bucket: Rows
+    counts: Rows
+
+
+def _filled(
+    columns: Mapping[int, Column], level: BoundLevel, together: _Together, parent_count: int
+) -> tuple[Buckets, Rows, Rows]:
+    """One level's buckets, and the rows in them, each with its bucket's number."""
+    rows, parents, by_bucket, counts = together
+    starts = np.cumsum(counts) - counts
+    firsts = by_bucket[starts]
+    owners, examples = parents[firsts], rows[firsts]
+    grouped = _Grouped(rows[by_bucket], starts, counts)
+    made = {COUNT_ID: Column(counts)}
+    for place, one in enumerate(level.metrics):
+        made[metric_id(place)] = grouped.metric(one, columns[one.field_id] if one.field_id else None)
+    ordering = [
+        made[key.field_id] if key.field_id in made else columns[key.field_id].take(examples) for key in level.order
+    ]
+    kept = sorted_within(owners, ordering, level.order)
+    kept = kept[position_in_run(owners[kept]) < level.size]
+    new_numbers = np.full(len(firsts), -1)
+    new_numbers[kept] = np.arange(len(kept))
+    numbers = np.empty(len(rows), np.int64)
+    numbers[by_bucket] = np.repeat(new_numbers, counts)
+    stays = np.flatnonzero(numbers >= 0)
+    rows, numbers = rows[stays], numbers[stays]
+    shown = np.empty(0, np.int64)
+    if level.top:
+        sorts = [columns[key.field_id].take(rows) for key in level.sort]
+        shown = sorted_within(numbers, sorts, level.sort)
+        shown = shown[position_in_run(numbers[shown]) < level.top]
+    buckets = Buckets(
+        per_parent=np.bincount(owners[kept], minlength=parent_count),
+        keys=tuple(columns[field_id].take(examples[kept]) for field_id in level.key_ids),
+        counts=counts[kept],
+        metrics=tuple(made[metric_id(place)].take(kept) for place in range(len(level.metrics))),
+        per_bucket=np.bincount(numbers[shown], minlength=len(kept)),
+        hits=rows[shown],
+    )
+    return buckets, rows, numbers
+
+
+def _codes(parents: Rows, keys: Sequence[Column], rows: Rows) -> Codes:
+    """One number for each of these rows, the same for those of one bucket."""
+    first, *further = [group_codes(key)[rows] + 1 for key in keys]  # null is 0
+    codes = parents * (first.max(initial=0) + 1) + first
+    for values in further:  # Numbered anew each time, so that they stay small.
+        codes = np.unique(codes, return_inverse=True)[1] * (values.max(initial=0) + 1) + values
+    return np.asarray(codes)
+
+
+class _Grouped(NamedTuple):
+    """The hits of all buckets, those of each together, from its start on."""
+
+    hits: Rows
+    starts: Rows
+    counts: Rows
+
+    def metric(self, one: Aggregate, column: Column | None) -> Column:
+        """One value for each bucket. NULLs don't count; the sum, mean and extremes of no value are NULL."""
+        if column is None:
+            return Column(self.counts)
+        column = column.take(self.hits)
+        if one.function in ("min", "max"):
+            key = OrderKey(one.field_id, descending=one.function == "max")
+            owners = np.repeat(np.arange(len(self.counts)), self.counts)
+            return column.take(sorted_within(owners, [column], [key])[self.starts])
+        counts = self.counts if column.valid is None else self._sums(column.valid.astype(np.int64))
+        if one.function == "count":
+            return Column(counts)
+        values = np.asarray(column.values)
+        if one.function == "avg" or values.dtype.kind == "f":
+            values = values.astype(np.float64)
+        sums = self._sums(values if column.valid is None else np.where(column.valid, values, 0))
+        has_values = counts > 0
+        if one.function == "avg":
+            sums = sums / np.maximum(counts, 1)
+        return Column(sums, None if has_values.all() else has_values)
+
+    def _sums(self, values: np.ndarray) -> np.ndarray:
+        if not len(self.starts):
+            return values[:0]
+        kind = np.float64 if values.dtype.kind == "f" else np.int64
+        sums: np.ndarray = np.add.reduceat(values, self.starts, dtype=kind)
+        return sums

@@ -1,0 +1,134 @@
+"""Rows in the order that a read asks for: key after key, each the values of a field or what its JSON holds at a path.
+
+Rows of a query then go by primary key, so that their order is total; hits of a search that are equal stay as they were,
+the better one first. In JSON, values of different types are in the order false, true, numbers, strings; what is missing
+or no such value counts as null.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from elanus.expr.execution import json_shredding
+from elanus.model.columns import Column, Mask, Rows
+from elanus.model.reads import Hits, OrderKey
+from elanus.search.grouping.reduce import group_begins
+from elanus.search.merging.reduce import key_ranks, queries_of
+
+_PARTITION_FACTOR: Final = 8
+"""A single key is cut to its best rows first when at most one row in so many is wanted."""
+Ranks = npt.NDArray[Any]
+
+
+def ordered_rows(columns: Sequence[Column], order: Sequence[OrderKey], ties: Rows, limit: int) -> Rows:
+    """The numbers of the first `limit` rows (-1: all); `columns` belong to the keys of `order`, `ties` decides last."""
+    keys = _keys(columns, order)
+    count = len(ties)
+    if limit < 0 or limit * _PARTITION_FACTOR > count:
+        return np.lexsort((ties, *keys))[: limit if limit >= 0 else None]
+    among = _candidates(keys[::-1], limit)
+    return among[np.lexsort((ties[among], *(key[among] for key in keys)))[:limit]]
+
+
+def ordered_hits(hits: Hits, order: Sequence[OrderKey]) -> Hits:
+    """The hits of each query in that order, or the groups of a grouped search, by the first hit of each. The hits bring
+    the fields that the order names."""
+    count = len(hits.scores)
+    if not count:
+        return hits
+    if hits.groups is None:
+        owners = () if len(hits.counts) == 1 else (queries_of([hits], len(hits.counts)),)
+        return _arranged(hits, np.lexsort((*_keys([hits.fields[key.field_id] for key in order], order), *owners)))
+    queries = queries_of([hits], len(hits.counts))
+    firsts = np.flatnonzero(group_begins(hits))
+    by_key = sorted_within(queries[firsts], [hits.fields[key.field_id].take(firsts) for key in order], order)
+    sizes = np.diff(firsts, append=count)[by_key]
+    ends = np.cumsum(sizes)
+    return _arranged(hits, np.arange(count) + np.repeat(firsts[by_key] - (ends - sizes), sizes))
+
+
+def _arranged(hits: Hits, rows: Rows) -> Hits:
+    """All hits in this order, which keeps those of each query where they were together."""
+    return msgspec.structs.replace(
+        hits,
+        keys=hits.keys.take(rows),
+        scores=hits.scores[rows],
+        fields={field_id: column.take(rows) for field_id, column in hits.fields.items()},
+        groups=None if hits.groups is None else hits.groups.take(rows),
+        elements=None if hits.elements is None else hits.elements[rows],
+    )
+
+
+def sorted_within(owners: Rows, columns: Sequence[Column], order: Sequence[OrderKey]) -> Rows:
+    """Row numbers owner by owner, those of each in that order; equal rows stay as they were."""
+    return np.lexsort((*_keys(columns, order), owners))
+
+
+def _keys(columns: Sequence[Column], order: Sequence[OrderKey]) -> list[Ranks]:
+    """What `lexsort` takes for that order, least significant first."""
+    keys = [part for column, key in zip(columns, order, strict=True) for part in _sortable(column, key)]
+    return keys[::-1]
+
+
+def _sortable(column: Column, key: OrderKey) -> list[Ranks]:
+    """Arrays, most significant first, whose ascending order is the key's: where the nulls are, then the values."""
+    if key.path:
+        return _sortable_documents(json_shredding.shred_column(column, key.path), key)
+    return [*_nulls(column.valid, key), *_values(key_ranks(column.values), column.valid, key)]
+
+
+def _sortable_documents(found: json_shredding.Shred, key: OrderKey) -> list[Ranks]:
+    kinds = found.kinds
+    is_truth, is_integer, is_text = (
+        kinds == json_shredding.BOOL,
+        kinds == json_shredding.INTEGER,
+        kinds == json_shredding.STRING,
+    )
+    is_number = is_integer | (kinds == json_shredding.FLOAT)
+    parts = _nulls(is_truth | is_number | is_text, key)
+    parts += _values(is_number + 2 * is_text.astype(np.int8), None, key)
+    # The integers decide between those that are the same as floating-point numbers.
+    parts += _values(np.where(is_number, found.numbers, 0), None, key)
+    parts += _values(found.integers, is_truth | is_integer, key)
+    if is_text.any():
+        parts += _values(key_ranks(found.strings), is_text, key)
+    return parts
+
+
+def _nulls(valid: Mask | None, key: OrderKey) -> list[Ranks]:
+    return [] if valid is None else [valid if key.nulls_first else ~valid]
+
+
+def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
+    """The values in the direction of the key, all that are not valid alike."""
+    if valid is not None:
+        ranks = np.where(valid, ranks, 0)
+    if ranks.dtype.kind != "f":
+        return [~ranks if key.descending else ranks]
+    # NaN counts as the largest number.
+    missing = np.isnan(ranks)
+    if not missing.any():
+        return [-ranks if key.descending else ranks]
+    ranks = np.where(missing, 0, ranks)
+    return [~missing, -ranks] if key.descending else [missing, ranks]
+
+
+def _candidates(keys: Sequence[Ranks], limit: int) -> Rows:
+    """Rows among which the first `limit` are: all that the leading keys do not rule out."""
+    among = np.arange(len(keys[0]))
+    wanted = limit
+    settled: list[Rows] = []
+    for key in keys:
+        if wanted <= 0 or len(among) <= wanted:
+            break
+        values = key[among]
+        worst = np.partition(values, wanted - 1)[wanted - 1]
+        settled.append(among[values < worst])
+        wanted -= len(settled[-1])
+        among = among[values == worst]
+    return np.concatenate([*settled, among])

@@ -1,0 +1,30 @@
+"""Merges the partial answers to a query, from segments, nodes or shards: rows by key, rows in an order, or groups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from elanus.model.reads import Found, ShardRead
+from elanus.search.fulltext.bm25_stats import merged_terms
+from elanus.search.merging.aggregate import merged_groups
+from elanus.search.merging.order_by import ordered_rows
+from elanus.search.merging.reduce import key_ranks, merge_found, taken_rows
+
+
+def merged(parts: Sequence[Found], read: ShardRead) -> Found:
+    """At most `read.limit` rows (or all groups) of several answers; at least one. Of each key the newest row."""
+    if read.terms is not None:
+        return merged_terms(parts, read.terms)
+    if read.aggregation is not None:
+        return merged_groups(parts, read.aggregation)
+    if not read.order:
+        return merge_found(parts, read.limit)
+    return in_order(merge_found(parts, -1), read)
+
+
+def in_order(found: Found, read: ShardRead) -> Found:
+    """The first `read.limit` rows in the order that the read asks for."""
+    if not found.row_count or found.keys is None:
+        return found
+    columns = [found.fields[key.field_id] for key in read.order]
+    return taken_rows(found, ordered_rows(columns, read.order, key_ranks(found.keys.values), read.limit))

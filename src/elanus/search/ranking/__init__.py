@@ -1,0 +1,1 @@
+"""Changes the order of hits: fusion, boosts and function chains."""

@@ -1,0 +1,122 @@
+"""Runs function chains over hits, step by step: columns are computed, each query's hits put in order and cut."""
+
+from __future__ import annotations
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+
+from elanus.base.errors import InvariantError
+from elanus.functions.rankers import Decay
+from elanus.model.chains import KEY, SCORE, Chain, Combine, Fall, Limit, Map, RoundTo, Sort
+from elanus.model.columns import Column
+from elanus.model.reads import Hits, OrderKey
+from elanus.search.merging.order_by import sorted_within
+from elanus.search.merging.reduce import position_in_run, queries_of, taken
+
+Numbers = npt.NDArray[np.float64]
+
+
+class ChainRun:
+    """Hits on their way through a chain. They bring the fields that it names. `turned`: their scores are distances, of
+    which the chain sees the opposite, so that larger is better."""
+
+    def __init__(self, hits: Hits, chain: Chain, *, turned: bool = False) -> None:
+        self._chain = chain
+        self._hits = hits
+        self._made = {SCORE: Column(-hits.scores if turned else hits.scores)}
+
+    def apply(self, step: Map | Sort | Limit) -> None:
+        """One step, which asks no model."""
+        match step:
+            case Map(output, expression):
+                self.write(output, self._computed(expression))
+            case Sort(name, descending, then):
+                columns, order = [self.column(name)], [OrderKey(0, descending)]
+                if then:
+                    columns.append(self.column(then))
+                    order.append(OrderKey(0))
+                self._keep(sorted_within(self._queries, columns, order))
+            case Limit(limit, offset):
+                places = position_in_run(self._queries)
+                self._keep(np.flatnonzero((places >= offset) & (places < offset + limit)))
+
+    def column(self, name: str) -> Column:
+        """What the hits have under this name."""
+        if name in self._made:
+            return self._made[name]
+        return self._hits.keys if name == KEY else self._hits.fields[self._chain.field_ids[name]]
+
+    def write(self, name: str, column: Column) -> None:
+        """A value for each hit."""
+        self._made[name] = column
+
+    @property
+    def counts(self) -> npt.NDArray[np.int64]:
+        """How many hits each query has."""
+        return self._hits.counts
+
+    @property
+    def hits(self) -> Hits:
+        """What has become of them. A hit without a new score has 0."""
+        if not self._chain.writes_score:
+            return self._hits
+        scores = self._made[SCORE]
+        values = np.asarray(scores.values, np.float32)
+        if scores.valid is not None:
+            values = np.where(scores.valid, values, np.float32(0))
+        return msgspec.structs.replace(self._hits, scores=values)
+
+    @property
+    def _queries(self) -> npt.NDArray[np.int64]:
+        return queries_of([self._hits], len(self._hits.counts))
+
+    def _keep(self, rows: npt.NDArray[np.int64]) -> None:
+        self._hits = taken(self._hits, self._queries, rows)
+        self._made = {name: column.take(rows) for name, column in self._made.items()}
+
+    def _computed(self, expression: object) -> Column:
+        match expression:
+            case Combine(inputs, mode, weights):
+                columns = [self.column(name) for name in inputs]
+                masks = [column.valid for column in columns if column.valid is not None]
+                numbers = np.stack([np.asarray(column.values, np.float64) for column in columns])
+                return Column(_combined(numbers, mode, weights), np.logical_and.reduce(masks) if masks else None)
+            case Fall():
+                column = self.column(expression.input)
+                decay = Decay(
+                    shape=expression.shape,
+                    origin=expression.origin,
+                    scale=expression.scale,
+                    offset=expression.offset,
+                    decay=expression.decay,
+                    input_field_id=0,
+                )
+                return Column(decay.factors(np.asarray(column.values, np.float64)), column.valid)
+            case RoundTo(name, decimals):
+                column, factor = self.column(name), 10.0**decimals
+                return Column(np.floor(np.asarray(column.values, np.float64) * factor + 0.5) / factor, column.valid)
+        raise InvariantError(f"no step of a chain computes {type(expression).__name__}")
+
+
+def _combined(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Numbers:
+    match mode:
+        case "sum":
+            return np.asarray(numbers.sum(axis=0))
+        case "multiply":
+            return np.asarray(numbers.prod(axis=0))
+        case "max":
+            return np.asarray(numbers.max(axis=0))
+        case "min":
+            return np.asarray(numbers.min(axis=0))
+        case "avg":
+            return np.asarray(numbers.mean(axis=0))
+    return np.asarray((numbers * np.array(weights)[:, None]).sum(axis=0))
+
+
+def chained(hits: Hits, chain: Chain, *, turned: bool = False) -> Hits:
+    """The hits after all steps of a chain that asks no model."""
+    run = ChainRun(hits, chain, turned=turned)
+    for step in chain.steps:
+        run.apply(step)
+    return run.hits

@@ -1,0 +1,74 @@
+"""Rows that are gone because the time in one of their fields has come.
+
+Which rows of a sealed segment live changes only when the next time comes. So that is remembered with the mask, and most
+reads neither look at the field nor, while no row is gone, at a mask.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from elanus.model.columns import Column, Mask
+from elanus.model.ttl import Expiry, living
+from elanus.segment.reader import SegmentReader
+from elanus.segment.sealed import SealedSegment
+
+_NEVER: Final = np.iinfo(np.int64).max
+KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
+
+
+class _Living(NamedTuple):
+    """What holds from the time `since` on until `until`, in microseconds. `mask` None: no row is gone."""
+
+    since: int
+    until: int
+    mask: Mask | None
+
+
+class LivingRows:
+    """The rows of segments that are not gone yet; remembers those of sealed segments, bounded in bytes. Every operation
+    on what is known is one dictionary call, so that threads may share it."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[int, int], _Living] = {}
+
+    def of(self, reader: SegmentReader, expiry: Expiry) -> Mask | None:
+        """None when all rows live."""
+        if not isinstance(reader, SealedSegment):
+            return _living(reader.column(expiry.field_id), expiry.now_us).mask
+        key = (reader.entry.segment_id, expiry.field_id)
+        known = self._known.get(key)
+        if known is None or not known.since <= expiry.now_us < known.until:
+            known = _living(reader.column(expiry.field_id), expiry.now_us)
+            self._known.pop(key, None)
+            self._known[key] = known
+            self._make_room()
+        return known.mask
+
+    def forget_segment(self, segment_id: int) -> None:
+        """Nobody asks for it any more."""
+        for key in list(self._known):
+            if key[0] == segment_id:
+                self._known.pop(key, None)
+
+    def _make_room(self) -> None:
+        """The oldest ones go first; what says that no row is gone takes none."""
+        masks = {key: one.mask.nbytes for key, one in list(self._known.items()) if one.mask is not None}
+        excess = sum(masks.values()) - KEPT_BYTES_MAX
+        for key, size_bytes in masks.items():
+            if excess <= 0:
+                return
+            excess -= size_bytes
+            self._known.pop(key, None)
+
+
+def _living(column: Column, now_us: int) -> _Living:
+    times, mask = np.asarray(column.values), living(column, now_us)
+    gone, coming = times[~mask], times[mask if column.valid is None else mask & column.valid]
+    return _Living(
+        since=int(gone.max(initial=-_NEVER)),
+        until=int(coming.min(initial=_NEVER)),
+        mask=None if len(gone) == 0 else mask,
+    )

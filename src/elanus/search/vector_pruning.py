@@ -1,0 +1,152 @@
+"""Which sealed segments of a view a search has to open where rows were dealt out by their vectors.
+
+A search opens the nearest segment of each query first. The k-th best hit found there, or among the growing rows, is a
+bound: the last hit of the whole search is no worse. Then it opens the segments whose balls (`index.balls`) might hold
+something as good, and leaves out the others, which is proven to change nothing.
+
+Where vectors lie close together nothing can be proven. Then the first look only takes time, so it is left out for a
+while, each time for longer, and all segments are opened at once.
+
+Operators may have fewer opened without a proof: for each query the nearest ones, `segment_ratio` times the square root
+of their number. Such a search goes on to the others only if it has found fewer than k. Where the very best rows are
+asked for, as the pages of an iterator need them, only what is proven counts.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from elanus.index.clustering.bounding_spheres import Balls
+from elanus.index.declaration import FLOAT_METRICS
+from elanus.index.planner import EXACT
+from elanus.index.vectors import as_float32
+from elanus.model.columns import Mask
+from elanus.model.reads import Found, Hits, VectorQuery
+from elanus.model.segment import SegmentEntry
+from elanus.model.types import Metric
+from elanus.search.grouping.reduce import merge_searched
+
+ByNode: TypeAlias = Mapping[int, tuple[int, ...]]
+
+PAUSE_MAX: Final = 64
+"""Searches that go without a first look, at most."""
+NUMBER_MAX: Final = 1e12
+"""Queries of larger numbers are not compared: their products leave float32."""
+PRODUCTS_MAX: Final = 8 << 20
+"""Numbers that are multiplied to compare queries with balls, at most: about two milliseconds. Many queries at once need
+nearly all segments anyway."""
+
+
+class _Trials:
+    """Whether first looks pay."""
+
+    def __init__(self) -> None:
+        self._pause = 0
+        self._left = 0
+
+    def begin(self) -> bool:
+        """Whether the next search should try."""
+        self._left -= 1
+        return self._left < 0
+
+    def end(self, *, has_paid: bool) -> None:
+        """Note whether one has spared a segment."""
+        self._pause = 0 if has_paid else min(2 * self._pause + 1, PAUSE_MAX)
+        self._left = self._pause
+
+
+@dataclass(frozen=True)
+class Look:
+    """How a search begins. `wanted`: its segments, by the node that is asked for them. `others`: those that it does not
+    open at once; `bounds` (others, q): the best score that each query may have there; `near`: which of them are opened
+    if they may help at all."""
+
+    wanted: ByNode
+    others: npt.NDArray[np.int64]
+    bounds: npt.NDArray[np.float64]
+    near: Mask
+    trials: _Trials
+
+    @property
+    def first(self) -> ByNode:
+        """The segments to open at once."""
+        others = set(self.others.tolist())
+        return self._those(lambda segment_id: segment_id not in others)
+
+    def left(self, parts: Sequence[Hits | Found], vector: VectorQuery) -> ByNode:
+        """The segments to open now that these hits were found."""
+        found = [part for part in parts if isinstance(part, Hits)]
+        hits = found[0] if len(found) == 1 else merge_searched(found, vector)
+        larger_is_better = Metric(vector.metric).larger_is_better
+        worst = -math.inf if larger_is_better else math.inf
+        is_full = hits.counts == vector.k
+        last = np.append(hits.scores, 0)[np.cumsum(hits.counts) - 1].astype(np.float64)
+        needed = np.where(is_full, last, worst if vector.radius is None else vector.radius)
+        may_help = ~(self.bounds < needed if larger_is_better else self.bounds > needed).all(axis=1)
+        self.trials.end(has_paid=not may_help.all())
+        chosen = set(self.others[may_help & (self.near | ~is_full.all())].tolist())
+        return self._those(chosen.__contains__)
+
+    def _those(self, are_chosen: Callable[[int], bool]) -> ByNode:
+        found = {node_id: tuple(filter(are_chosen, segment_ids)) for node_id, segment_ids in self.wanted.items()}
+        return {node_id: segment_ids for node_id, segment_ids in found.items() if segment_ids}
+
+
+@dataclass(frozen=True)
+class _Field:
+    """The segments of a view that are known by the balls of their vectors in one field."""
+
+    segment_ids: npt.NDArray[np.int64]
+    balls: Balls
+    trials: _Trials
+
+
+class SegmentRegions:
+    """Where the vectors of a view's segments lie; see the module's head."""
+
+    def __init__(self, entries: Sequence[SegmentEntry]) -> None:
+        self._entries = [entry for entry in entries if entry.regions]
+        self._fields: dict[int, _Field | None] = {}
+
+    def look(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> Look | None:
+        """How to begin a search of these segments; None where all are to be opened at once."""
+        if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
+            return None
+        if vector.field_id not in self._fields:
+            self._fields[vector.field_id] = _field(self._entries, vector.field_id)
+        field = self._fields[vector.field_id]
+        if field is None or len(vector.queries) * field.balls.centres.size > PRODUCTS_MAX:
+            return None
+        if vector.params.get(EXACT):
+            segment_ratio = 0.0
+        if not segment_ratio and not field.trials.begin():
+            return None
+        queries, metric = as_float32(vector.queries), Metric(vector.metric)
+        if np.abs(queries).max(initial=0) > NUMBER_MAX:
+            return None
+        known = np.isin(
+            field.segment_ids, [segment_id for segment_ids in wanted.values() for segment_id in segment_ids]
+        )
+        segment_ids = field.segment_ids[known]
+        nearest, bounds = (scores[known] for scores in field.balls.scores(queries, metric))
+        order = np.argsort(-nearest if metric.larger_is_better else nearest, axis=0, kind="stable")
+        is_other, is_near = np.ones(len(order), np.bool_), np.zeros(len(order), np.bool_)
+        is_other[order[:1]] = False
+        is_near[order[: math.ceil(segment_ratio * math.sqrt(len(order))) or len(order)]] = True
+        if not is_other.any():
+            return None
+        return Look(wanted, segment_ids[is_other], bounds[is_other], is_near[is_other], field.trials)
+
+
+def _field(entries: Sequence[SegmentEntry], field_id: int) -> _Field | None:
+    known = [entry for entry in entries if field_id in entry.regions and entry.regions[field_id].counts]
+    if not known:
+        return None
+    balls = Balls.of([entry.regions[field_id] for entry in known])
+    return _Field(np.array([entry.segment_id for entry in known]), balls, _Trials())

@@ -1,0 +1,1 @@
+"""Caches for the files and decoded columns of sealed segments, and their eviction."""

@@ -1,0 +1,54 @@
+"""Between which values those of each scalar field of a segment lie, and where the vectors of its clustering key: told
+once, when it is written."""
+
+from __future__ import annotations
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.index.clustering.bounding_spheres import region_of
+from elanus.index.declaration import DENSE_TYPES
+from elanus.index.vectors import Vectors
+from elanus.model.columns import Batch, Column
+from elanus.model.schema import CollectionSchema
+from elanus.model.segment import RANGE_CHARACTERS_MAX, Region, ValueRange
+from elanus.model.types import DataType
+
+
+def has_range(data_type: DataType) -> bool:
+    """Whether values of that type have an order in which filters compare them."""
+    return data_type.is_number or data_type in (DataType.BOOL, DataType.VARCHAR, DataType.TIMESTAMPTZ)
+
+
+def value_ranges(batch: Batch, schema: CollectionSchema) -> dict[int, ValueRange]:
+    """By field id. Left out is a field with a NaN, which lies between no two numbers."""
+    fields = [field.field_id for field in schema.fields if has_range(field.data_type)]
+    ranges = {field_id: _range_of(batch.columns[field_id]) for field_id in fields}
+    return {field_id: found for field_id, found in ranges.items() if found is not None}
+
+
+def vector_regions(batch: Batch, schema: CollectionSchema) -> dict[int, Region]:
+    """By field id, of the clustering key alone. Others are not worth it: their vectors lie anywhere in each segment. A
+    field that joins a collection may be called its key and hold vectors that have no place."""
+    fields = [field.field_id for field in schema.fields if field.is_clustering_key and field.data_type in DENSE_TYPES]
+    return {field_id: _region_of(batch.columns[field_id]) for field_id in fields}
+
+
+def _region_of(column: Column) -> Region:
+    values, valid = np.asarray(column.values), column.valid
+    return region_of(Vectors(values if valid is None or valid.all() else values[valid]))
+
+
+def _range_of(column: Column) -> ValueRange | None:
+    values, valid = column.values, column.valid
+    has_null = valid is not None and not valid.all()
+    if valid is not None and has_null:
+        values = values[valid] if isinstance(values, np.ndarray) else values.filter(pa.array(valid))
+    if len(values) == 0:
+        return ValueRange(None, None, has_null)
+    if not isinstance(values, np.ndarray):
+        lowest, highest = pc.min_max(values).as_py().values()
+        return ValueRange(lowest[:RANGE_CHARACTERS_MAX], highest[:RANGE_CHARACTERS_MAX], has_null)
+    lowest, highest = values.min().item(), values.max().item()
+    return None if lowest != lowest else ValueRange(lowest, highest, has_null)

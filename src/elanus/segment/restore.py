@@ -1,0 +1,126 @@
+"""Segments of another time or store become those of a new collection: restoring.
+
+Files are taken over as they are, indexes too, under names of their new place. Only the marks of what is deleted may
+change, so that the segment shows what a read at the chosen timestamp would have seen in it: deletes that stand in files
+of their own are folded in, later ones are taken back, and rows that were written later are hidden for ever.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+import msgspec
+import numpy as np
+
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.channel import Position
+from elanus.model.segment import FileRef, IndexFile, SegmentEntry, TextFile
+from elanus.model.timestamp import TIMESTAMP_MAX
+from elanus.objects import paths
+from elanus.objects.store import Content
+from elanus.segment.deletes import Deletes, Timestamps, hide, never
+from elanus.segment.formats.files import ScalarFile, marked_anew
+from elanus.segment.formats.storage import SegmentPlace
+from elanus.segment.pk_index import find_rows
+
+HIDDEN: Final = 1
+"""Deleted before any row was written."""
+
+
+class Carrier(Protocol):
+    """Brings files from where they are to the store in which they are to be."""
+
+    async def read(self, file: FileRef) -> bytes | memoryview:
+        """Its bytes, verified. CorruptedError; ObjectNotFoundError."""
+        ...
+
+    async def write(self, key: str, data: Content) -> FileRef:
+        """Store new bytes."""
+        ...
+
+    async def copy(self, file: FileRef, key: str) -> FileRef:
+        """Store the same bytes under another name, verified on the way."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class SourceShard:
+    """What has to be known of the shard that a segment comes from: the field of its keys, the timestamp that counts,
+    and the deletes that stand in files, each with the position through which its file goes."""
+
+    primary_id: int
+    timestamp: int
+    deletes: Sequence[tuple[Position, Deletes]] = ()
+
+    def marks(self, scalars: ScalarFile, entry: SegmentEntry) -> Timestamps:
+        """When each row of the segment was deleted, for whoever reads at the timestamp."""
+        timestamps, folded = scalars.timestamps(), scalars.deleted_at()
+        marks = never(scalars.row_count) if folded is None else folded
+        for through, deletes in self.deletes:
+            if through > entry.deletes_through and len(deletes):
+                found = find_rows(scalars.column(self.primary_id).values, deletes.keys.values)
+                hide(deletes, found, timestamps, marks, entry.partition_id)
+        marks[marks > np.uint64(self.timestamp)] = TIMESTAMP_MAX
+        marks[timestamps > np.uint64(self.timestamp)] = HIDDEN
+        return marks
+
+
+async def adopted(
+    doors: Doors,
+    carrier: Carrier,
+    entry: SegmentEntry,
+    origin: SourceShard,
+    place: SegmentPlace,
+    index_ids: Mapping[int, int],
+) -> SegmentEntry | None:
+    """The segment at its new place; None when it shows no row. `index_ids`: new ids of the indexes that come along, by
+    the old ones."""
+    data = await carrier.read(entry.scalars)
+    marks, changed = await doors.compute.run_io(_marked, data, entry, origin)
+    if (marks != TIMESTAMP_MAX).all():
+        return None
+    folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
+    scalars = await carrier.write(paths.scalars(folder), data if changed is None else changed)
+    vectors = {
+        field_id: await carrier.copy(file, paths.vector(folder, field_id)) for field_id, file in entry.vectors.items()
+    }
+    texts = {
+        field_id: tuple([await _texts(carrier, one, paths.texts(folder, field_id, at)) for at, one in enumerate(files)])
+        for field_id, files in entry.texts.items()
+    }
+    indexes = [
+        await _index(carrier, index, folder, place.token, index_ids[index.index_id])
+        for index in entry.indexes
+        if index.index_id in index_ids
+    ]
+    return msgspec.structs.replace(
+        entry,
+        segment_id=place.segment_id,
+        partition_id=place.partition_id,
+        deletes_through=place.deletes_through,
+        scalars=scalars,
+        vectors=vectors,
+        indexes=tuple(indexes),
+        texts=texts,
+    )
+
+
+def _marked(data: bytes | memoryview, entry: SegmentEntry, origin: SourceShard) -> tuple[Timestamps, memoryview | None]:
+    """The marks of the rows, and the file with them, unless it says the same already."""
+    scalars = ScalarFile(data, entry.scalars.key)
+    marks, before = origin.marks(scalars, entry), scalars.deleted_at()
+    if np.array_equal(marks, never(len(marks)) if before is None else before):
+        return marks, None
+    is_marked = bool((marks != TIMESTAMP_MAX).any())
+    return marks, memoryview(marked_anew(data, marks if is_marked else None))
+
+
+async def _texts(carrier: Carrier, texts: TextFile, key: str) -> TextFile:
+    return msgspec.structs.replace(texts, file=await carrier.copy(texts.file, key))
+
+
+async def _index(carrier: Carrier, index: IndexFile, folder: str, token: str, index_id: int) -> IndexFile:
+    key = paths.index(folder, index_id, token, index.resolved_type)
+    return msgspec.structs.replace(index, index_id=index_id, file=await carrier.copy(index.file, key))

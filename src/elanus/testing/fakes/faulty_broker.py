@@ -1,0 +1,244 @@
+"""A broker in memory that does all that brokers and their clients do to messages, short of losing what they promised.
+
+By chance a client sends the last few messages once more, in order, behind newer ones; an answer names the copy instead
+of the message, or no place at all, or comes late, or is lost; a message is lost, or arrives long after its sender was
+told so, and the client goes on with the next one. Offsets are not always consecutive. The broker may be away, for one
+process or for all: then clients wait, and after a time give up on what they sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from elanus.base.errors import OutcomeUnknownError, StorageError
+from elanus.base.limits import KIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.wal.log import TruncatedError
+from elanus.wal.mq.client import Beginning, Offset
+
+MESSAGES_READ_MAX: Final = 16
+SENT_AGAIN_MAX: Final = 6
+LATE_DELAYS_MAX: Final = 40
+"""So many times the usual delay a message is late at most."""
+GIVE_UP_S: Final = 1.0
+"""A request to a broker that is away fails after this; real clients wait longer."""
+AWAY_POLL_S: Final = 0.05
+
+
+@dataclass
+class StoredTopic:
+    """The messages of a topic, shared by all clients."""
+
+    offsets: list[Offset] = field(default_factory=list)
+    messages: list[bytes] = field(default_factory=list)
+    next: Offset = field(default_factory=lambda: Offset(0, 0))
+    deleted: Offset | None = None
+    """The last message that was truncated."""
+    grown: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def store(self, message: bytes) -> Offset:
+        """Append."""
+        offset = self.next
+        self.offsets.append(offset)
+        self.messages.append(message)
+        self.next = Offset(offset.run, offset.number + 1)
+        self.grown.set()
+        self.grown = asyncio.Event()
+        return offset
+
+    @property
+    def beginning(self) -> Offset:
+        """Of the first message."""
+        return self.offsets[0] if self.offsets else self.next
+
+
+StoredTopics = dict[str, StoredTopic]
+
+
+def _unheard(_: str) -> None:
+    """Nobody counts misfortunes."""
+
+
+@dataclass
+class Trouble:
+    """How often things go wrong for one process, as shares of its messages. May change at any time."""
+
+    copies: float = 0.0
+    """Sent again, or answered in an unusual way; every append succeeds."""
+    losses: float = 0.0
+    """Appends that fail, whatever became of the message."""
+    delay_s: float = 0.0
+    away: bool = False
+    """Nothing arrives, in either direction."""
+    struck: Callable[[str], None] = _unheard
+    """Hears of each misfortune, by the name of the field above that it comes from."""
+
+
+class HostileBroker:
+    """`topic.Broker` as one process sees it."""
+
+    def __init__(self, doors: Doors, shared: StoredTopics, trouble: Trouble, message_bytes_max: int = KIB) -> None:
+        self._doors = doors
+        self._shared = shared
+        self._trouble = trouble
+        self._message_bytes_max = message_bytes_max
+        self._topics: dict[str, HostileTopic] = {}
+
+    async def topic(self, pchannel: str) -> HostileTopic:
+        """See Broker."""
+        if pchannel not in self._topics:
+            stored = self._shared.setdefault(pchannel, StoredTopic())
+            self._topics[pchannel] = HostileTopic(self._doors, pchannel, stored, self._trouble, self._message_bytes_max)
+        return self._topics[pchannel]
+
+
+class HostileTopic:
+    """`topic.Topic` as one process sees it."""
+
+    def __init__(
+        self, doors: Doors, name: str, stored: StoredTopic, trouble: Trouble, message_bytes_max: int = KIB
+    ) -> None:
+        self.name = name
+        self.message_bytes_max = message_bytes_max
+        self._doors = doors
+        self._stored = stored
+        self._trouble = trouble
+        self._waiting: deque[tuple[bytes, asyncio.Future[Offset | None]]] = deque()
+        self._sent: deque[bytes] = deque(maxlen=SENT_AGAIN_MAX)
+        self._sending = False
+
+    def append(self, message: bytes) -> asyncio.Future[Offset | None]:
+        """See Topic."""
+        assert len(message) <= self.message_bytes_max, f"a message of {len(message)} bytes"
+        answer: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
+        self._waiting.append((message, answer))
+        if not self._sending:
+            self._sending = True
+            self._doors.tasks.spawn(self._send_all(), name=f"send to {self.name}")
+        return answer
+
+    async def beginning(self) -> Beginning:
+        """See Topic."""
+        await self._travel()
+        return Beginning(self._stored.beginning, cut=self._stored.deleted is not None)
+
+    def read(self, start: Offset) -> HostileReader:
+        """See Topic."""
+        return HostileReader(self._doors, self.name, self._stored, self._trouble, start)
+
+    async def truncate(self, before: Offset) -> None:
+        """See Topic."""
+        await self._travel()
+        if self._strikes("losses", self._trouble.losses):
+            raise StorageError(f"{self.name}: the request was lost")
+        count = bisect_left(self._stored.offsets, before)
+        if count:
+            self._stored.deleted = self._stored.offsets[count - 1]
+            del self._stored.offsets[:count], self._stored.messages[:count]
+
+    async def _travel(self) -> None:
+        """StorageError when the broker stays away."""
+        clock = self._doors.clock
+        await clock.sleep(self._trouble.delay_s * self._doors.random.uniform())
+        gives_up_s = clock.monotonic_s() + GIVE_UP_S
+        while self._trouble.away:
+            self._trouble.struck("away")
+            if clock.monotonic_s() >= gives_up_s:
+                raise StorageError(f"{self.name}: the broker does not answer")
+            await clock.sleep(AWAY_POLL_S)
+
+    def _strikes(self, what: str, likely: float) -> bool:
+        if self._doors.random.uniform() >= likely:
+            return False
+        self._trouble.struck(what)
+        return True
+
+    async def _send_all(self) -> None:
+        while self._waiting:
+            try:
+                await self._travel()
+                is_lost = self._strikes("losses", self._trouble.losses)
+            except StorageError:
+                is_lost = True
+            message, answer = self._waiting.popleft()
+            if is_lost:
+                self._lose(message, answer)
+            else:
+                self._doors.tasks.spawn(self._answer(answer, self._store(message)), name=f"answer of {self.name}")
+        self._sending = False
+
+    def _store(self, message: bytes) -> Offset | None:
+        """Append it, perhaps more than once; what the answer will say."""
+        chance = self._doors.random.below(5) if self._strikes("copies", self._trouble.copies) else -1
+        if chance == 0:  # a new run, as after a change of the serving broker
+            self._stored.next = Offset(self._stored.next.run + 1, 0)
+        told: Offset | None = self._stored.store(message)
+        self._sent.append(message)
+        if chance in (1, 2):
+            for again in list(self._sent)[-1 - self._doors.random.below(SENT_AGAIN_MAX) :]:
+                copy = self._stored.store(again)
+            told = copy if chance == 2 else told
+        return None if chance == 3 else told
+
+    def _lose(self, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
+        chance = self._doors.random.below(3)
+        if chance == 0:
+            self._store(message)
+        elif chance == 1:
+            self._arrive_late(message)
+        self._tell_nothing(answer)
+
+    def _arrive_late(self, message: bytes) -> None:
+        """Even if its sender has ended by then."""
+        delay_s = LATE_DELAYS_MAX * self._trouble.delay_s * self._doors.random.uniform()
+        asyncio.get_running_loop().call_later(delay_s, self._stored.store, message, context=contextvars.Context())
+
+    async def _answer(self, answer: asyncio.Future[Offset | None], told: Offset | None) -> None:
+        try:
+            await self._travel()
+        except StorageError:
+            self._tell_nothing(answer)
+        if not answer.done():
+            answer.set_result(told)
+
+    def _tell_nothing(self, answer: asyncio.Future[Offset | None]) -> None:
+        if not answer.done():
+            answer.set_exception(OutcomeUnknownError(f"{self.name}: no answer came"))
+            answer.exception()
+
+
+class HostileReader:
+    """`topic.TopicReader`."""
+
+    def __init__(self, doors: Doors, name: str, stored: StoredTopic, trouble: Trouble, start: Offset) -> None:
+        self._doors = doors
+        self._name = name
+        self._stored = stored
+        self._trouble = trouble
+        self._next = start
+
+    async def next(self) -> Sequence[tuple[Offset, bytes]]:
+        """See TopicReader."""
+        while True:
+            await self._doors.clock.sleep(AWAY_POLL_S if self._trouble.away else 0)
+            if self._trouble.away:
+                continue
+            if self._stored.deleted is not None and self._next <= self._stored.deleted:
+                raise TruncatedError(f"{self._name}: {self._next} was truncated")
+            place = bisect_left(self._stored.offsets, self._next)
+            some = slice(place, place + 1 + self._doors.random.below(MESSAGES_READ_MAX))
+            found = list(zip(self._stored.offsets[some], self._stored.messages[some], strict=True))
+            if found:
+                last = found[-1][0]
+                self._next = Offset(last.run, last.number + 1)
+                return found
+            await self._stored.grown.wait()
+
+    async def close(self) -> None:
+        """Nothing is held."""

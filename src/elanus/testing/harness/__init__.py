@@ -1,0 +1,1 @@
+"""Standalone servers and clusters that run inside a test's process."""

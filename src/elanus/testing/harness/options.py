@@ -1,0 +1,108 @@
+"""What the worlds of tests are made of: small settings, and `Parts`, which opens the stores of a `composition.World`.
+
+`Parts` also makes roles from the arguments of their constructors, for tests that were written so. Others give a world
+the kind of `app.roles.Roles` that they want, which serves a cluster, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from elanus.app.config.settings import CompactionSettings, LogSettings, SegmentSettings, Settings, StorageSettings
+from elanus.app.server.roles import Footing, Roles
+from elanus.base.errors import StorageError
+from elanus.base.runtime.interfaces import Doors
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.data.node import DataNode
+from elanus.nodes.query.node import QueryNode
+from elanus.nodes.streaming.node import StreamingNode
+from elanus.objects.posix import open_posix
+from elanus.objects.store import ObjectStore
+from elanus.search.execute import Execution
+from elanus.wal.local.log import FileLog
+from elanus.wal.log import Log
+
+
+class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """Settings of the same names, for small stores."""
+
+    pchannel_count: int = 2
+    growing_bytes_max: int = 64 * 1024 * 1024
+    growing_idle_s: float = 600.0
+    segment_bytes_max: int = 1024 * 1024 * 1024
+    loaded_bytes_max: int = 1 << 60
+    retention_ms: int = 300_000
+    compacts: bool = True
+
+    def settings(self) -> Settings:
+        """The tree that the roles are made from."""
+        return Settings(
+            storage=StorageSettings(free_bytes_min=0),
+            log=LogSettings(pchannel_count=self.pchannel_count),
+            segment=SegmentSettings(
+                flush_bytes_max=self.growing_bytes_max,
+                flush_idle_s=self.growing_idle_s,
+                segment_bytes_max=self.segment_bytes_max,
+                loaded_bytes_max=self.loaded_bytes_max,
+            ),
+            compaction=CompactionSettings(retention_ms=self.retention_ms, enabled=self.compacts),
+        )
+
+
+class Options(StoreOptions, frozen=True, kw_only=True):
+    """`codec`: every role behind the codec. `log_file_bytes_max`: smaller than the setting of that name may be."""
+
+    codec: bool = False
+    query_nodes: int = 1
+    log_file_bytes_max: int = 64 * 1024
+
+
+class Parts:
+    """See the module's head; override a method to break what it makes."""
+
+    async def objects(self, doors: Doors, folder: str, on_failure: Callable[[StorageError], None]) -> ObjectStore:
+        """The object store."""
+        return await open_posix(doors, f"{folder}/objects", on_failure)
+
+    def log(self, doors: Doors, folder: str, options: Options) -> Log:
+        """The log."""
+        return FileLog(doors, f"{folder}/wal", file_bytes_max=options.log_file_bytes_max)
+
+    def streaming(self, *arguments: Any) -> StreamingNode:
+        """The streaming node."""
+        return StreamingNode(*arguments)
+
+    def query(self, doors: Doors, objects: ObjectStore, execution: Execution) -> QueryNode:
+        """A query node."""
+        return QueryNode(doors, objects, execution)
+
+    def data(self, doors: Doors, objects: ObjectStore) -> DataNode:
+        """The data node."""
+        return DataNode(doors, objects, 1)
+
+    def leader(self, leader: Leader) -> Leader:
+        """The elected coordinator, before it starts."""
+        return leader
+
+    def __call__(self, footing: Footing) -> Roles:
+        """The roles by these methods."""
+        return _RolesOfParts(self, footing)
+
+
+class _RolesOfParts(Roles):
+    def __init__(self, parts: Parts, footing: Footing) -> None:
+        super().__init__(footing)
+        self._parts = parts
+        self.streaming_kind = parts.streaming
+
+    def query(self) -> QueryNode:
+        return self._parts.query(self.footing.doors, self.footing.objects, self.execution)
+
+    def data(self) -> DataNode:
+        return self._parts.data(self.footing.doors, self.footing.objects)
+
+    def leader(self, *arguments: Any) -> Leader:
+        return self._parts.leader(super().leader(*arguments))

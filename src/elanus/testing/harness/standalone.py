@@ -1,0 +1,344 @@
+"""The whole of Elanus in one process for tests: every role, wired as in the standalone shape, on doors of the test's
+choice, by direct calls or with each role behind the contracts' codec.
+
+A `World` is what outlives a process (disk, catalog, chance) and the process now running in it. It can be stopped,
+killed and cut off from power, and started again. Its roles are made by `app.roles.Roles`, as everywhere; a test that
+wants one of them broken overrides the method that makes it, and one that wants another store changes the footing.
+
+    async def scenario(world: World) -> None:
+        await world.proxy.create_collection(...)
+
+    play(scenario, Options(codec=True), seed=7)
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final, Protocol, TypeVar, cast
+
+from elanus.app.server.roles import Border, Footing, MakeRoles, Roles, no_border
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.system import RealDoors, real_doors
+from elanus.base.runtime.tasks import LoopTasks
+from elanus.base.telemetry.events import Events, Level, discard
+from elanus.meta.local import LocalMetaStore
+from elanus.meta.manifests import Manifests
+from elanus.meta.sqlite import open_sqlite
+from elanus.meta.state import State
+from elanus.meta.store import NO_LEASE, MetaStore
+from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
+from elanus.nodes.coordinator.election import SoleLead
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.codec import through_codec
+from elanus.nodes.protocols.contracts import Coordinator, Frontend, Streaming
+from elanus.nodes.protocols.transport import Transport
+from elanus.nodes.query.node import QueryNode
+from elanus.nodes.read_workers.primary import Mirrors
+from elanus.nodes.read_workers.protocol import Origin
+from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.read_worker import OriginStreamingNode
+from elanus.objects.store import ObjectStore
+from elanus.testing.fakes.disk import ForgettingDisk, PowerCut
+from elanus.testing.fakes.virtual_time import InlineCompute, SeededRandom, VirtualClock, VirtualLoop
+from elanus.testing.harness.options import Options as Options
+from elanus.testing.harness.options import Parts as Parts
+from elanus.testing.history import LogHistory, ObjectHistory, RecordingLog, RecordingObjects
+from elanus.wal.log import Log
+from elanus.wal.worker_feed import FedLog
+
+T = TypeVar("T")
+
+NODE_ID: Final = 1
+LASTS_S_MAX: Final = 900.0
+"""Longest a scenario may take by its own clock; with a virtual one, waiting for what never comes ends here."""
+
+
+# --- grounds --------------------------------------------------------------------------------------------------------
+class Ground(Protocol):
+    """What outlives a process."""
+
+    folder: str
+
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Doors:
+        """Doors for the next process."""
+        ...
+
+    async def meta(self, doors: Doors) -> LocalMetaStore:
+        """The catalog, opened by the next process."""
+        ...
+
+    def ended(self, doors: Doors) -> None:
+        """That process is gone."""
+        ...
+
+
+class VirtualGround:
+    """A forgetting disk, a catalog in memory that forgets nothing, a clock that jumps, chance from one seed."""
+
+    folder = "/store"
+
+    def __init__(self, seed: int = 0, disk: ForgettingDisk | None = None) -> None:
+        self.seed = seed
+        self.disk = disk if disk is not None else ForgettingDisk()
+        self.clock = VirtualClock()
+        self._state = State()
+        self._lives = 0
+
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Doors:
+        self._lives += 1
+        seed = self.seed * 1000 + self._lives
+        self.disk.make_directory(self.folder)
+        return Doors(self.clock, SeededRandom(seed), LoopTasks(on_failure), InlineCompute(seed), self.disk)
+
+    async def meta(self, doors: Doors) -> LocalMetaStore:
+        kept = [item for item in self._state.items.values() if item.lease == NO_LEASE]
+        self._state = State(kept, self._state.revision + 1)
+        return LocalMetaStore(doors, self._state, None)
+
+    def ended(self, doors: Doors) -> None:
+        self.disk.restart()
+
+    def cut_power(self, seed: int) -> None:
+        """What was not synced is lost, or not; after the process has ended."""
+        self.disk = self.disk.crash(seed)
+
+
+class RealGround:
+    """A real folder with sqlite, the machine's clock and threads."""
+
+    def __init__(self, folder: str) -> None:
+        self.folder = folder
+
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> RealDoors:
+        return real_doors(on_failure, cores=2)
+
+    async def meta(self, doors: Doors) -> LocalMetaStore:
+        return await open_sqlite(doors, f"{self.folder}/meta.db")
+
+    def ended(self, doors: Doors) -> None:
+        cast("RealDoors", doors).close()
+
+
+# --- lives ----------------------------------------------------------------------------------------------------------
+@dataclass(frozen=True, slots=True)
+class Process:
+    """The roles of one life."""
+
+    doors: Doors
+    meta: LocalMetaStore
+    objects: ObjectStore
+    log: Log
+    events: Events
+    proxy: Frontend
+    streaming: StreamingNode
+    query: Mapping[int, QueryNode]
+    data: DataNode
+    coordinator: CoordinatorRole
+
+    @property
+    def leader(self) -> Leader:
+        """What leads now."""
+        return self.coordinator.leader
+
+
+@dataclass(slots=True)
+class World:
+    """See the module's head. `parts` makes its roles."""
+
+    ground: VirtualGround | RealGround
+    options: Options = field(default_factory=Options)
+    parts: MakeRoles = Roles
+    log_history: LogHistory = field(default_factory=LogHistory)
+    object_history: ObjectHistory = field(default_factory=ObjectHistory)
+    failures: list[tuple[str, BaseException]] = field(default_factory=list)
+    died: asyncio.Event = field(default_factory=asyncio.Event)
+    transport: Transport | None = None
+    """Where there is one, mirrors may join the running process at `origin`."""
+    origin: str = ""
+    _process: Process | None = None
+    _starting: Doors | None = None
+    _lead: SoleLead | None = None
+
+    @property
+    def process(self) -> Process:
+        """The process now running."""
+        assert self._process is not None, "the world is not running"
+        return self._process
+
+    @property
+    def proxy(self) -> Frontend:
+        """What clients talk to."""
+        return self.process.proxy
+
+    @property
+    def running(self) -> bool:
+        """Whether a process runs."""
+        return self._process is not None
+
+    def _on_failure(self, name: str, error: BaseException) -> None:
+        self.failures.append((name, error))
+        if not isinstance(error, PowerCut):
+            self.died.set()
+
+    # --- life -------------------------------------------------------------------------------------------------------
+    async def start(self) -> None:
+        """Open the store and serve, as `app.standalone` does."""
+        doors = self._starting = self.ground.doors(self._on_failure)
+        meta = await self.ground.meta(doors)
+        roles = self.parts(await self._footing(doors, meta))
+        given = roles.footing
+        objects, log = RecordingObjects(given.objects, self.object_history), RecordingLog(given.log, self.log_history)
+        roles.footing = replace(given, objects=objects, log=log)
+        border: Border = through_codec if self.options.codec else no_border
+        mirrors = None if self.transport is None else self._mirrors(self.transport, roles)
+        made = roles.together(NODE_ID, self.options.query_nodes, border if mirrors is None else mirrors.border)
+        proxy = border(made.proxy, Frontend)
+        self._process = Process(
+            doors, meta, objects, log, given.events, proxy, made.streaming, made.query, made.data, made.coordinator
+        )
+        self._lead = await roles.lead_alone(NODE_ID, made.coordinator)
+        if mirrors is not None and self.transport is not None:
+            mirrors.start(made.coordinator.leader.peers, controls_access=False)
+            offered = {Origin: mirrors, Coordinator: made.known_coordinator, Streaming: made.streaming}
+            self.origin = await self.transport.serve(cast("dict[type, object]", offered))
+
+    @staticmethod
+    def _mirrors(transport: Transport, roles: Roles) -> Mirrors:
+        given = roles.footing
+        log = FedLog(given.log)
+        roles.footing = replace(given, log=log)
+        roles.streaming_kind = OriginStreamingNode
+        return Mirrors(given.doors, given.events, Manifests(given.doors, given.meta, given.objects), log, transport)
+
+    async def _footing(self, doors: Doors, meta: LocalMetaStore) -> Footing:
+        folder, on_failure = self.ground.folder, partial(self._on_failure, "object store")
+        stores = self.parts if isinstance(self.parts, Parts) else Parts()
+        return Footing(
+            doors,
+            meta,
+            await stores.objects(doors, folder, on_failure),
+            stores.log(doors, folder, self.options),
+            Events(doors.clock.now_ms, level=Level.ERROR, sink=discard),
+            self.options.settings(),
+            partial(doors.files.free_bytes, folder),
+        )
+
+    async def stop(self) -> None:
+        """End the process as SIGTERM does; nothing is flushed."""
+        process, self._process = self.process, None
+        if self._lead is not None and not self.failures:
+            await self._lead.leave()
+        await process.streaming.close()
+        await self._end(process.doors)
+        await process.meta.close()
+        self.ground.ended(process.doors)
+
+    async def kill(self) -> None:
+        """End the process as SIGKILL does: no role does anything more."""
+        doors = self._starting
+        assert doors is not None
+        self._process = None
+        await self._end(doors)
+        self.ground.ended(doors)
+
+    @staticmethod
+    async def _end(doors: Doors) -> None:
+        await cast("LoopTasks", doors.tasks).cancel_all()
+
+    async def restart(self) -> None:
+        """Stop and start."""
+        await self.stop()
+        await self.start()
+
+    async def crash(self, power_seed: int | None = None) -> None:
+        """Kill, with a power cut if a seed is given, and start again."""
+        await self.kill()
+        if power_seed is not None and isinstance(self.ground, VirtualGround):
+            self.ground.cut_power(power_seed)
+        await self.start()
+
+    # --- for scenarios ----------------------------------------------------------------------------------------------
+    async def sleep(self, seconds: float) -> None:
+        """By the world's clock."""
+        await self.process.doors.clock.sleep(seconds)
+
+    async def settle(self, calm_s: float = 5.0) -> None:
+        """Let background work come to rest: no shard's manifest moves for a while."""
+        while True:
+            before = await self._versions()
+            await self.sleep(calm_s)
+            if before == await self._versions():
+                return
+
+    async def _versions(self) -> object:
+        items = await self.meta.range("shard/")
+        return [(item.key, item.mod_revision) for item in items]
+
+    @property
+    def meta(self) -> MetaStore:
+        """The catalog's store."""
+        return self.process.meta
+
+
+Scenario = Callable[[World], Awaitable[None]]
+
+
+def play(
+    scenario: Scenario,
+    options: Options | None = None,
+    *,
+    seed: int = 0,
+    parts: MakeRoles | None = None,
+    check: Callable[[World], Awaitable[None]] | None = None,
+) -> World:
+    """Run a scenario in virtual time on a new world, then `check`; tasks that died unexpectedly fail it."""
+    world = World(VirtualGround(seed), options or Options(), parts or Roles)
+
+    async def main() -> None:
+        async with asyncio.timeout(LASTS_S_MAX):
+            await world.start()
+            await unless_died(world, scenario(world))
+            if check is not None:
+                await unless_died(world, check(world))
+            if world.running:
+                await world.stop()
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(main())
+    raise_unexpected(world)
+    return world
+
+
+async def unless_died(world: World, steps: Awaitable[None]) -> None:
+    """Take the steps, or raise as soon as a task of the world has died: what they wait for may never come."""
+    taking = asyncio.ensure_future(steps)
+    world.died.clear()
+    dying = asyncio.ensure_future(world.died.wait())
+    try:
+        await asyncio.wait((taking, dying), return_when=asyncio.FIRST_COMPLETED)
+        if not taking.done():
+            raise_unexpected(world)
+        await taking
+    finally:
+        dying.cancel()
+        taking.cancel()
+
+
+def raise_unexpected(world: World) -> None:
+    """The first error that ended a task, but for the power going out."""
+    for name, error in world.failures:
+        if not isinstance(error, PowerCut):
+            raise AssertionError(f"task {name} died") from error
+
+
+async def outcome(call: Awaitable[T]) -> T | ElanusError:
+    """What a call answered or how it was refused."""
+    try:
+        return await call
+    except ElanusError as error:
+        return error

@@ -1,0 +1,86 @@
+"""Clients that write the same few rows, most of the time only where their version is newer than the stored one.
+
+Each takes the next version, as an event does when it happens, and delivers it a little later, so that versions overtake
+one another. Both fields of such a row always say its version: so the history knows for each of them what a condition
+compares.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Final
+
+from elanus.base.errors import ElanusError
+from elanus.model.requests import Comparison, MissingRow, WriteCondition
+from elanus.testing.client import Row
+from elanus.testing.sim.linearizability import Write
+from elanus.testing.sim.workload import PARTITIONS, THINK_S_MAX, Load, NoAnswer, Record, Site, Worker, register
+
+KEYS: Final = (500, 501, 502)
+"""Nobody else's."""
+OPERATIONS: Final = 30
+LATE_S_MAX: Final = 0.15
+WEIGHTS: Final = {"raise": 60, "upsert": 6, "delete": 4, "query": 30}
+FIELDS: Final = ("value", "other")
+
+
+class Rival(Worker):
+    """One of them."""
+
+    def __init__(self, site: Site, load: Load, record: Record, chance: random.Random, versions: Iterator[int]) -> None:
+        super().__init__(site, load, record, chance, 0)
+        self._versions = versions
+
+    async def run(self) -> None:
+        """Do as many things as there are to do."""
+        for _ in range(OPERATIONS):
+            kind = self._chance.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+            try:
+                await getattr(self, f"do_{kind}")()
+            except (ElanusError, NoAnswer):
+                await self._site.sleep(self._chance.random() * 0.1)
+            await self._site.sleep(self._chance.random() * THINK_S_MAX)
+
+    def _keys(self) -> list[int]:
+        return sorted(self._chance.sample(KEYS, self._chance.randint(1, 2)))
+
+    def _some_keys(self) -> list[int]:
+        return list(KEYS)
+
+    def _partition(self) -> str:
+        return PARTITIONS[0]
+
+    def _row(self, key: int) -> Row:
+        version = next(self._versions)
+        return {"id": key, "vector": [float(key), 1.0], "value": version, "other": version}
+
+    async def do_raise(self) -> None:
+        """Write rows where they are older; the reply says which."""
+        rows = [self._row(key) for key in self._keys()]
+        missing = self._chance.choice((MissingRow.INSERT, MissingRow.INSERT, MissingRow.SKIP))
+        await self._site.sleep(self._chance.random() * LATE_S_MAX)
+        begun, name = self._history.tick(), self._site.name
+        writes = [
+            (place, Write(name, register(PARTITIONS[0], row["id"], one), row[one], begun, missing=missing))
+            for place, row in enumerate(rows)
+            for one in FIELDS
+        ]
+        for _, write in writes:
+            self._history.wrote(write)
+        condition = WriteCondition("value", Comparison.GREATER, missing)
+        said = {row["id"]: row["value"] for row in rows}
+        try:
+            reply = await self._call("raise", self._client.upsert(rows, condition=condition), f"{said} {missing.name}")
+        except ElanusError:
+            for _, write in writes:
+                self._history.withdraw(write)
+            raise
+        assert reply.written is not None
+        written, ended = set(reply.written.tolist()), self._history.tick()
+        self._site.trace.note(name, "wrote", [rows[place]["id"] for place in sorted(written)])
+        for place, write in writes:
+            write.ended, write.ended_s = ended, self._site.now_s()
+            if place not in written:
+                self._history.skip(write)
+        self._session = max(self._session, reply.timestamp)

@@ -1,0 +1,174 @@
+"""The tokenizer `grpc`: another server finds the words, by Milvus's service `milvus.proto.tokenizer.Tokenizer`.
+
+Whoever may create a collection, or try an analyzer, writes the address. So it is called only where the operator allows
+it (`Callees`). Analyzers are used on the event loop and on threads that compute; neither may wait for a server. So one
+that does says so (`Tokenizer.waits`): its work is handed to `run_analysis`, and filters, which analyse wherever they
+are, cannot have it (`fields.check_text_fields`).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from typing import Any, Final, NamedTuple, TypeVar
+from urllib.parse import urlsplit
+
+import numpy as np
+import pyarrow as pa
+
+from elanus.base.addresses import Address, parse_address
+from elanus.base.errors import CorruptedError
+from elanus.base.loopback import is_loopback
+from elanus.base.protobuf import chunk, content, contents, fields, number
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_weighed
+from elanus.base.runtime.thread_pools import ThreadPool
+from elanus.model.errors import FunctionUnavailableError
+from elanus.text.errors import AnalyzerError
+from elanus.text.parameters import Parameters, words
+from elanus.text.tokenizers import Tokenizer
+from elanus.text.tokens import Tokens, numbered
+
+T = TypeVar("T")
+
+METHOD: Final = "/milvus.proto.tokenizer.Tokenizer/Tokenize"
+ANSWER_WITHIN_S: Final = 10.0
+CALLS_MAX: Final = 32
+"""Texts of one batch that the other server has at once."""
+THREADS: Final = 8
+"""Batches that wait at once."""
+
+_THREADS: Final = ThreadPool("tokenizers", THREADS)
+
+
+class Callees:
+    """The servers that analyzers may name, as `Address.origin` has them: the composition root knows."""
+
+    allowed: frozenset[str] = frozenset()
+
+
+async def run_waiting(function: Callable[..., T], *arguments: Any) -> T:
+    """Work with an analyzer that waits, on threads that may."""
+    return await _THREADS.run(function, *arguments)
+
+
+async def run_analysis(compute: Compute, waits: bool, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
+    """As `run_weighed`, for a function that analyses texts; `waits`: with an analyzer that does."""
+    if waits:
+        return await run_waiting(function, *arguments)
+    return await run_weighed(compute, cost_us, function, *arguments)
+
+
+async def run_first_analysis(compute: Compute, waits: bool, function: Callable[..., T], *arguments: Any) -> T:
+    """The same where a dictionary may be loaded."""
+    return await (run_waiting if waits else compute.run_io)(function, *arguments)
+
+
+def remote(parameters: Parameters) -> Tokenizer:
+    """Of the parameters `endpoint` and `parameters`. AnalyzerError."""
+    address, options = _address(parameters.get("endpoint")), b"".join(_options(parameters.get("parameters", [])))
+    if "tls" in parameters:
+        raise AnalyzerError(
+            "grpc tokenizer: files for tls cannot be named; https:// trusts what the server's system does"
+        )
+    return Tokenizer(lambda texts: _tokens(texts, _asked(address, options, texts.to_pylist())), waits=True)
+
+
+def _address(endpoint: object) -> Address:
+    if endpoint is None:
+        raise AnalyzerError("grpc tokenizer must set endpoint")
+    try:
+        address = parse_address(endpoint) if isinstance(endpoint, str) else None
+    except ValueError:
+        address = None
+    if address is None or address.target.strip("/"):
+        raise AnalyzerError(f"grpc tokenizer endpoint [{endpoint}] is no address such as http://127.0.0.1:50051")
+    if address.origin not in Callees.allowed:
+        raise AnalyzerError(
+            f"grpc tokenizer endpoint [{endpoint}] may not be called: the setting models.tokenizers of the server does "
+            f"not list {address.origin}"
+        )
+    return address
+
+
+def _options(described: object) -> Iterator[bytes]:
+    """Each as the field of a request."""
+    if not isinstance(described, list):
+        raise AnalyzerError("grpc tokenizer parameters must be array")
+    for one in described:
+        if not isinstance(one, dict) or not isinstance(one.get("key"), str):
+            raise AnalyzerError("grpc tokenizer parameters item must be an object with key and values")
+        values = words(one.get("values"), f"grpc tokenizer values of {one['key']}")
+        parts = [chunk(1, one["key"].encode()), *(chunk(2, value.encode()) for value in values)]
+        yield chunk(2, b"".join(parts))
+
+
+# --- calls ----------------------------------------------------------------------------------------------------------
+def _asked(address: Address, options: bytes, texts: Sequence[str]) -> list[bytes]:
+    """The answer for each text."""
+    import grpc
+
+    call, pending, answers = _method(address.origin), deque[Any](), list[bytes]()
+    try:
+        for text in texts:
+            if len(pending) == CALLS_MAX:
+                answers.append(pending.popleft().result())
+            pending.append(call.future(chunk(1, text.encode()) + options, timeout=ANSWER_WITHIN_S))
+        answers += [one.result() for one in pending]
+    except grpc.RpcError as error:
+        for one in pending:
+            one.cancel()
+        told = f"the tokenizer at {address.origin} says {error.code().name}: {error.details()}"
+        if error.code() is grpc.StatusCode.INVALID_ARGUMENT:
+            raise AnalyzerError(told) from None
+        raise FunctionUnavailableError(told) from None
+    return answers
+
+
+@cache
+def _method(origin: str) -> Any:
+    """The call, over a channel that is kept."""
+    import grpc
+
+    parts = urlsplit(origin)
+    is_secure = parts.scheme == "https"
+    target = parts.netloc if parts.port else f"{parts.netloc}:{443 if is_secure else 80}"
+    options = [("grpc.enable_http_proxy", 0)] if is_loopback(parts.hostname or "") else []
+    if is_secure:
+        return grpc.secure_channel(target, grpc.ssl_channel_credentials(), options).unary_unary(METHOD)
+    return grpc.insecure_channel(target, options).unary_unary(METHOD)
+
+
+class _Token(NamedTuple):
+    """As the other server tells it: bytes of the text, from and to, and where it stands among the words."""
+
+    term: str
+    start: int
+    end: int
+    position: int
+
+
+def _tokens(texts: pa.Array, answers: Sequence[bytes]) -> Tokens:
+    """FunctionUnavailableError for an answer that is none."""
+    try:
+        found = [[_token(one) for one in contents(fields(answer), 1)] for answer in answers]
+    except (CorruptedError, UnicodeDecodeError) as error:
+        raise FunctionUnavailableError(f"the tokenizer gives a wrong answer: {error}") from None
+    every = [token for of_text in found for token in of_text]
+    counts = np.array([len(of_text) for of_text in found], np.int64)
+    starts, ends, positions = np.array([token[1:] for token in every], np.int64).reshape(-1, 3).T
+    sizes = np.array([len(text.encode()) for text in texts.to_pylist()], np.int64)
+    if ((starts < 0) | (starts > ends) | (ends > np.repeat(sizes, counts)) | (positions < 0)).any():
+        raise FunctionUnavailableError("the tokenizer gives a wrong answer: a word stands outside of its text")
+    numbers, terms = numbered(pa.array([token.term for token in every], pa.large_string()))
+    offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
+    one = np.ones(len(every), np.int32)
+    return Tokens(
+        terms, numbers, positions.astype(np.int32), one, starts.astype(np.int32), ends.astype(np.int32), offsets
+    )
+
+
+def _token(data: bytes) -> _Token:
+    message = fields(data)
+    return _Token(content(message, 1).decode(), number(message, 2), number(message, 3), number(message, 4))

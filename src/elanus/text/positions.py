@@ -1,0 +1,100 @@
+"""Where terms stand in texts: of each term the texts that hold it, and its positions there.
+
+This is what text filters ask, whether it was just made of texts (`of`) or lies in the file of an index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.base.chunked_numpy import repeated, stable_order
+from elanus.model.columns import Mask, Rows
+from elanus.text.tokens import Tokens, numbered
+
+
+@dataclass(frozen=True, slots=True)
+class Occurrences:
+    """`terms` (large_string) ascend by their bytes, each once. Term i stands in texts[starts[i]:starts[i + 1]], which
+    ascend, a text as often as the term stands there; `positions` are where, ascending in a text."""
+
+    terms: pa.Array
+    starts: npt.NDArray[Any]
+    texts: npt.NDArray[Any]
+    positions: npt.NDArray[Any]
+    text_count: int
+
+    @classmethod
+    def of(cls, tokens: Tokens) -> Occurrences:
+        """Of the texts that these tokens were made of."""
+        order = np.asarray(pc.array_sort_indices(tokens.terms)).astype(np.int64)
+        ranks = np.empty(len(order), np.uint32)
+        ranks[order] = np.arange(len(order), dtype=np.uint32)
+        places = ranks[tokens.term_numbers]
+        by_term = stable_order(places)
+        starts = np.searchsorted(places[by_term], np.arange(len(order) + 1))
+        positions = tokens.positions[by_term]
+        narrow = not len(positions) or int(positions.max()) <= np.iinfo(np.uint16).max
+        return cls(
+            tokens.terms.take(pa.array(order)),
+            starts.astype(np.uint32 if len(places) <= np.iinfo(np.uint32).max else np.int64),
+            tokens.text_numbers[by_term].astype(np.uint32),
+            positions.astype(np.uint16 if narrow else np.uint32),
+            tokens.text_count,
+        )
+
+    @classmethod
+    def merged(cls, parts: Sequence[Occurrences]) -> Occurrences:
+        """Of the texts of all parts, part after part; at least one. Nothing is sorted but the terms."""
+        if len(parts) == 1:
+            return parts[0]
+        numbers, words = numbered(pa.concat_arrays([part.terms for part in parts]))
+        order = np.asarray(pc.array_sort_indices(words)).astype(np.int64)
+        ranks = np.empty(len(order), np.int64)
+        ranks[order] = np.arange(len(order))
+        lasts = np.cumsum([len(part.terms) for part in parts])
+        places = np.split(ranks[numbers], lasts[:-1])
+        lengths: list[Rows] = [part.starts[1:].astype(np.int64) - part.starts[:-1] for part in parts]
+        counts = np.zeros(len(order), np.int64)
+        for place, length in zip(places, lengths, strict=True):
+            counts[place] += length
+        starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
+        texts = np.empty(int(starts[-1]), np.uint32)
+        positions = np.empty(int(starts[-1]), np.result_type(*(part.positions for part in parts)))
+        free, text_count = starts[:-1].copy(), 0
+        for part, place, length in zip(parts, places, lengths, strict=True):
+            to = np.arange(len(part.texts)) + repeated(free[place] - part.starts[:-1], length)
+            texts[to] = part.texts + np.uint32(text_count)
+            positions[to] = part.positions
+            free[place] += length
+            text_count += part.text_count
+        narrow = starts[-1] <= np.iinfo(np.uint32).max
+        terms = words.take(pa.array(order))
+        return cls(terms, starts.astype(np.uint32) if narrow else starts, texts, positions, text_count)
+
+    @property
+    def nbytes(self) -> int:
+        """Size in memory."""
+        return int(self.terms.nbytes) + self.starts.nbytes + self.texts.nbytes + self.positions.nbytes
+
+    def spans(self, wanted: Sequence[str]) -> list[slice]:
+        """Of each wanted term its part of `texts` and `positions`; an empty one where no text holds it."""
+        found = []
+        places = pc.search_sorted(self.terms, pa.array(wanted, self.terms.type)).to_pylist() if wanted else []
+        for term, place in zip(wanted, places, strict=True):
+            is_known = place < len(self.terms) and self.terms[place].as_py() == term
+            found.append(slice(int(self.starts[place]), int(self.starts[place + 1])) if is_known else slice(0, 0))
+        return found
+
+    def mask(self, spans: Sequence[slice]) -> Mask:
+        """The texts in any of these spans."""
+        mask = np.zeros(self.text_count, np.bool_)
+        for span in spans:
+            mask[self.texts[span]] = True
+        return mask

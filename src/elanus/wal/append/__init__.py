@@ -1,0 +1,1 @@
+"""Admission and ordering of appends, shared by all WAL backends."""

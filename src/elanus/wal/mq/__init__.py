@@ -1,0 +1,1 @@
+"""The WAL on a message queue: Kafka or Pulsar."""

@@ -1,0 +1,105 @@
+"""Reading a log on a broker without the right to append to it.
+
+Evidence that nothing was acknowledged beyond what was read comes from a mark, a message that never counts: whoever has
+read up to its own mark has read all that was in the topic when the mark was sent. The end that a broker tells proves
+nothing: a leader that was replaced and does not know it yet tells an old one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.channel import Position
+from elanus.wal.log import TruncatedError
+from elanus.wal.mq.client import Broker, Offset, Topic, TopicReader
+from elanus.wal.mq.fencing import CUT, WHOLE, Kind
+from elanus.wal.mq.reader import Counting, Entry, append_note, records_of
+
+
+class BrokerFollower:
+    """`log.Follower` on a topic. Whoever needs more, `next` or `at_end`, reads for both; no message is lost when it is
+    cancelled."""
+
+    def __init__(self, doors: Doors, broker: Broker, pchannel: str, after: Position) -> None:
+        self._doors = doors
+        self._broker = broker
+        self._pchannel = pchannel
+        self._position = after
+        self._reading = asyncio.Lock()
+        self._topic: Topic | None = None
+        self._reader: TopicReader | None = None
+        self._counting: Counting
+        self._whole = False
+        """The topic still had its first message, or the first entry was seen not to lie above where following began."""
+        self._passed: Offset | None = None
+        """The last message read; its entry may still wait in `_entries`."""
+        self._entries: deque[Entry] = deque()
+        self._found: list[tuple[Position, memoryview]] = []
+
+    @property
+    def position(self) -> Position:
+        return self._position
+
+    async def next(self) -> list[tuple[Position, memoryview]]:
+        await self._read_until(lambda: bool(self._found))
+        found, self._found = self._found, []
+        self._position = found[-1][0]
+        return found
+
+    async def at_end(self) -> bool:
+        if not self._found:
+            topic = await self._begin()
+            mark = await append_note(topic, Kind.MARK)
+            await self._read_until(lambda: bool(self._found) or self._has_read(mark))
+        return not self._found
+
+    async def close(self) -> None:
+        if self._reader is not None:
+            await self._reader.close()
+
+    def _has_read(self, mark: Offset) -> bool:
+        return self._passed is not None and self._passed >= mark and not self._entries
+
+    async def _read_until(self, done: Callable[[], bool]) -> None:
+        while not done():
+            await self._begin()
+            async with self._reading:
+                if not done():
+                    await self._read()
+
+    async def _begin(self) -> Topic:
+        if self._topic is not None:
+            return self._topic
+        async with self._reading:
+            if self._topic is None:
+                topic = await self._broker.topic(self._pchannel)
+                beginning = await topic.beginning()
+                self._whole = not beginning.cut
+                self._counting = Counting(topic.name, CUT if beginning.cut else WHOLE)
+                self._reader = topic.read(beginning.offset)
+                self._topic = topic
+            return self._topic
+
+    async def _read(self) -> None:
+        """One step. What has left the reader is kept in `_entries` before anything else is awaited."""
+        assert self._topic is not None and self._reader is not None
+        if not self._entries:
+            for offset, data in await self._reader.next():
+                entry = self._counting.take(offset, data)
+                if entry is not None:
+                    self._entries.append(entry)
+                self._passed = offset
+        while self._entries:
+            entry = self._entries[0]
+            if not self._whole and entry.first > self._position:
+                raise TruncatedError(
+                    f"{self._pchannel}: records between {self._position} and {entry.first} were truncated"
+                )
+            self._whole = True
+            records = await records_of(self._doors, self._pchannel, self._topic, entry)
+            self._entries.popleft()
+            last = self._found[-1][0] if self._found else self._position
+            self._found += [one for one in records if one[0] > last]

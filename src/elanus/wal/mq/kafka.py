@@ -1,0 +1,316 @@
+"""The log's topics on Kafka, by confluent-kafka: `topic.Broker` for `wal.broker`.
+
+One producer serves all topics of the process. Its answers come while somebody polls, which a disk thread does as long
+as messages are in flight. A fatal error ends the producer for everybody: the next append makes a new one; each writer
+that had something in flight has failed by then, and ends.
+
+Consumers fetch ahead on threads of their own; they are asked without waiting, so that a follower holds no thread. Two
+of their defaults would be wrong here: a position that is gone must be an error, not a jump to the end, and transactions
+of strangers must not be waited for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, Final
+
+from elanus.base.errors import OutcomeUnknownError, OverloadedError, StorageError, if_possible
+from elanus.base.runtime.interfaces import Doors
+from elanus.objects.remote import MissingLibraryError, StoreRefusesError
+from elanus.wal.log import TruncatedError
+from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
+from elanus.wal.mq.kafka_settings import KafkaLocation, faults, new_topic
+
+APPEND_WITHIN_S: Final = 60.0
+"""A message whose fate is unknown after this ends its writer."""
+CALL_WITHIN_S: Final = 15.0
+MESSAGE_BYTES_MAX: Final = 999_000
+"""What the client sends at its defaults."""
+ENVELOPE_BYTES: Final = 512
+"""More than Kafka adds to a message; a topic's limit includes it."""
+MESSAGES_READ_MAX: Final = 512
+READ_AHEAD_KBYTES: Final = 16 * 1024
+IDLE_CONSUMERS_MAX: Final = 4
+POLL_S: Final = 0.001
+POLL_MAX_S: Final = 0.02
+_POLLING_S: Final = 0.1
+_MISSING: Final = "UNKNOWN_TOPIC_OR_PART"
+_VISIBLE_TRIES: Final = 20
+_VISIBLE_PAUSE_S: Final = 0.1
+
+
+def _library() -> Any:
+    try:
+        import confluent_kafka
+        import confluent_kafka.admin
+    except ImportError:
+        raise MissingLibraryError("kafka:// needs the library confluent-kafka: pip install 'elanus[kafka]'") from None
+    return confluent_kafka
+
+
+class KafkaBroker:
+    """`topic.Broker` on a Kafka cluster. MissingLibraryError; StoreRefusesError: the options are wrong. Nobody is asked
+    before the first topic is."""
+
+    def __init__(self, doors: Doors, location: KafkaLocation, *, call_within_s: float = CALL_WITHIN_S) -> None:
+        self.doors = doors
+        self.library = library = _library()
+        self._location = location
+        self._call_within_s = call_within_s
+        self._trouble = ""
+        """What the client complained of last; its own errors rarely say why."""
+        self._common = {
+            "bootstrap.servers": location.servers,
+            "client.id": "elanus",
+            "log_level": 0,
+            "error_cb": self._complain,
+            "reconnect.backoff.max.ms": 1000,  # by default a broker that is back may wait 10 s for its clients
+            **location.options,
+        }
+        try:
+            self.admin = library.admin.AdminClient(self._common)
+        except library.KafkaException as error:
+            raise StoreRefusesError(f"kafka://{location.servers}: {error.args[0].str()}") from None
+        self._sender: _Sender | None = None
+        self._idle: list[Any] = []
+
+    async def topic(self, pchannel: str) -> KafkaTopic:
+        """See Broker. Its settings are looked at every time: somebody may have changed them."""
+        name = self._location.topic(pchannel)
+        try:
+            partitions = await self._partitions(name)
+        except KafkaError as error:
+            if error.name != _MISSING:
+                raise
+            await self._create(name)
+            partitions = await self._new_partitions(name)
+        if len(partitions) != 1:
+            raise UnsafeTopicError(f"{name}: has {len(partitions)} partitions; the log needs a topic of one")
+        admin = self.library.admin
+        resource = admin.ConfigResource(admin.ConfigResource.Type.TOPIC, name)
+        found = await self.answer(self.admin.describe_configs([resource])[resource])
+        settings = {key: entry.value for key, entry in found.items()}
+        if wrong := faults(len(partitions[0].replicas), settings):
+            raise UnsafeTopicError(f"{name}: may lose what was acknowledged. Give the topic {'; '.join(wrong)}")
+        return KafkaTopic(self, name, min(MESSAGE_BYTES_MAX, int(settings["max.message.bytes"]) - ENVELOPE_BYTES))
+
+    async def _partitions(self, name: str) -> Any:
+        """A request that names the topic, and does not make it."""
+        return (await self.answer(self.admin.describe_topics(self.library.TopicCollection([name]))[name])).partitions
+
+    async def _create(self, name: str) -> None:
+        replicas, settings = new_topic(len((await self.answer(self.admin.describe_cluster())).nodes))
+        wanted = self.library.admin.NewTopic(name, 1, replicas, config=settings)
+        try:
+            await self.answer(self.admin.create_topics([wanted])[name])
+        except KafkaError as error:
+            if error.name == "TOPIC_ALREADY_EXISTS":
+                return
+            told = ", ".join(f"{key}={value}" for key, value in settings.items())
+            raise StorageError(
+                f"{name}: the topic could not be made ({error.message}). Make it with one partition, "
+                f"a replication factor of {replicas}, and {told}"
+            ) from None
+
+    async def _new_partitions(self, name: str) -> Any:
+        """Brokers know a new topic only after a moment."""
+        for _ in range(_VISIBLE_TRIES):
+            try:
+                return await self._partitions(name)
+            except KafkaError as error:
+                if error.name != _MISSING:
+                    raise
+            await self.doors.clock.sleep(_VISIBLE_PAUSE_S)
+        raise StorageError(f"{name}: the topic was made, and is not to be found yet")
+
+    # --- answers ----------------------------------------------------------------------------------------------------
+    async def answer(self, future: Any) -> Any:
+        """The answer of the admin's client. KafkaError, StorageError."""
+        try:
+            return await self.doors.tasks.timeout(self._call_within_s, _result(future))
+        except TimeoutError:
+            why = f" ({self._trouble})" if self._trouble else ""
+            raise StorageError(f"kafka://{self._location.servers}: no answer{why}") from None
+        except self.library.KafkaException as error:
+            raise self.error(error.args[0]) from None
+
+    def error(self, error: Any) -> KafkaError:
+        """What the client said, as ours."""
+        why = f" ({self._trouble})" if self._trouble and error.code() < 0 else ""
+        return KafkaError(f"kafka://{self._location.servers}: {error.str()}{why}", error.name())
+
+    def _complain(self, error: Any) -> None:
+        self._trouble = error.str()
+
+    # --- what topics share ------------------------------------------------------------------------------------------
+    def send(self, topic: str, message: bytes) -> asyncio.Future[Offset | None]:
+        """Append to a topic."""
+        if self._sender is None or self._sender.ended:
+            self._sender = _Sender(self, self._common)
+        return self._sender.send(topic, message)
+
+    def take_consumer(self) -> Any:
+        """A consumer that is assigned to nothing."""
+        if self._idle:
+            return self._idle.pop()
+        settings = {
+            "group.id": "elanus",  # asked for, and not used: nothing is committed
+            "enable.auto.commit": False,
+            "auto.offset.reset": "error",
+            "isolation.level": "read_uncommitted",
+            "queued.max.messages.kbytes": READ_AHEAD_KBYTES,
+            "fetch.queue.backoff.ms": 5,  # by default a full queue stops fetching for a second
+            "fetch.error.backoff.ms": 50,
+        }
+        return self.library.Consumer(self._common | settings)
+
+    async def give_back(self, consumer: Any) -> None:
+        """The consumer is not needed any more."""
+        consumer.unassign()
+        if len(self._idle) < IDLE_CONSUMERS_MAX:
+            self._idle.append(consumer)
+        else:
+            with if_possible():
+                await self.doors.compute.run_io(consumer.close)
+
+
+class KafkaError(StorageError):
+    """What Kafka, or its client, answered; `name` is the error's name there."""
+
+    def __init__(self, message: str, name: str) -> None:
+        super().__init__(message)
+        self.name = name
+
+
+async def _result(future: Any) -> Any:
+    return await asyncio.wrap_future(future)
+
+
+class _Sender:
+    """A producer, polled while messages are in flight."""
+
+    def __init__(self, broker: KafkaBroker, common: dict[str, Any]) -> None:
+        self.ended = False
+        """A fatal error has ended it."""
+        self._broker = broker
+        self._in_flight = 0
+        self._polling = False
+        settings = {
+            "acks": "all",
+            "enable.idempotence": True,
+            "linger.ms": 0,
+            "batch.num.messages": 1,  # several in one request would count as one message to the topic's limit
+            "message.timeout.ms": int(APPEND_WITHIN_S * 1000),
+        }
+        self._producer = broker.library.Producer(common | settings)
+
+    def send(self, topic: str, message: bytes) -> asyncio.Future[Offset | None]:
+        loop = asyncio.get_running_loop()
+        answer: asyncio.Future[Offset | None] = loop.create_future()
+
+        def delivered(error: Any, sent: Any) -> None:  # on the thread that polls
+            loop.call_soon_threadsafe(self._settle, answer, error, sent.offset())
+
+        try:
+            self._producer.produce(topic, message, partition=0, on_delivery=delivered)
+        except (self._broker.library.KafkaException, BufferError) as error:
+            answer.set_exception(StorageError(f"{topic}: {error}"))
+            return answer
+        self._in_flight += 1
+        if not self._polling:
+            self._polling = True
+            self._broker.doors.tasks.spawn(self._poll(), name="kafka answers")
+        return answer
+
+    async def _poll(self) -> None:
+        try:
+            while self._in_flight:
+                try:
+                    await self._broker.doors.compute.run_io(self._producer.poll, _POLLING_S)
+                except OverloadedError:
+                    await self._broker.doors.clock.sleep(_POLLING_S)
+        finally:
+            self._polling = False
+
+    def _settle(self, answer: asyncio.Future[Offset | None], error: Any, offset: int) -> None:
+        self._in_flight -= 1
+        self.ended = self.ended or (error is not None and error.fatal())
+        if answer.done():
+            return
+        if error is not None:
+            answer.set_exception(OutcomeUnknownError(self._broker.error(error).message))
+        else:
+            answer.set_result(Offset(0, offset) if offset >= 0 else None)
+
+
+class KafkaTopic:
+    """`topic.Topic` on a topic of one partition."""
+
+    def __init__(self, broker: KafkaBroker, name: str, message_bytes_max: int) -> None:
+        self.name = name
+        self.message_bytes_max = message_bytes_max
+        self._broker = broker
+
+    def append(self, message: bytes) -> asyncio.Future[Offset | None]:
+        """See Topic."""
+        return self._broker.send(self.name, message)
+
+    async def beginning(self) -> Beginning:
+        """See Topic."""
+        admin = self._broker.library.admin
+        partition = self._partition()
+        asked = self._broker.admin.list_offsets({partition: admin.OffsetSpec.earliest()})
+        offset = (await self._broker.answer(asked[partition])).offset
+        return Beginning(Offset(0, offset), cut=offset > 0)
+
+    def read(self, start: Offset) -> KafkaReader:
+        """See Topic."""
+        return KafkaReader(self._broker, self._partition(start.number))
+
+    async def truncate(self, before: Offset) -> None:
+        """See Topic."""
+        partition = self._partition(before.number)
+        await self._broker.answer(self._broker.admin.delete_records([partition])[partition])
+
+    def _partition(self, *offset: int) -> Any:
+        return self._broker.library.TopicPartition(self.name, 0, *offset)
+
+
+class KafkaReader:
+    """`topic.TopicReader`."""
+
+    def __init__(self, broker: KafkaBroker, start: Any) -> None:
+        self._broker = broker
+        self._name = start.topic
+        self._consumer = broker.take_consumer()
+        self._consumer.assign([start])
+
+    async def next(self) -> Sequence[tuple[Offset, bytes]]:
+        """See TopicReader."""
+        pause_s = 0.0
+        while True:
+            # Gives way also when messages are there: a replay must not hold the loop.
+            await self._broker.doors.clock.sleep(pause_s)
+            found = []
+            for message in self._consumer.consume(MESSAGES_READ_MAX, 0):
+                if message.error() is None:
+                    found.append((Offset(0, message.offset()), message.value()))
+                elif not found:
+                    self._raise(message.error())
+            if found:
+                return found
+            pause_s = min(max(POLL_S, 2 * pause_s), POLL_MAX_S)
+
+    def _raise(self, error: Any) -> None:
+        """Unless the client will get over it by itself."""
+        if error.name() == "_AUTO_OFFSET_RESET":
+            raise TruncatedError(f"{self._name}: {error.str()}")
+        if not error.retriable() and not error.name().startswith("_"):
+            raise self._broker.error(error)
+
+    async def close(self) -> None:
+        """See TopicReader."""
+        consumer, self._consumer = self._consumer, None
+        if consumer is not None:
+            await self._broker.give_back(consumer)

@@ -1,0 +1,189 @@
+"""What Pulsar's admin interface is asked: for topics that keep their messages, and to let some of them go.
+
+A topic keeps what its subscriptions have not consumed. So each has one that nobody consumes from, `SUBSCRIPTION`, made
+before the first message; to truncate is to move its cursor. What else makes a topic forget is refused (`forgets`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import ssl
+from typing import Any, Final, NamedTuple
+from urllib.error import HTTPError
+from urllib.parse import quote
+from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
+
+import msgspec
+
+from elanus.base.errors import ElanusError, StorageError
+from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.interfaces import Doors
+from elanus.objects.remote import StoreRefusesError
+from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
+from elanus.wal.mq.pulsar_settings import PulsarLocation, forgets
+
+SUBSCRIPTION: Final = "replay"
+CALL_WITHIN_S: Final = 30.0
+"""Calls are repeated so long while the topic moves from broker to broker, or one starts again."""
+_REQUEST_S: Final = 15.0
+_BACKOFF_S: Final = 0.05
+_BACKOFF_MAX_S: Final = 1.0
+_TOPIC_POLICIES: Final = ("messageTTL", "backlogQuotaMap", "inactiveTopicPolicies")
+_EARLIEST: Final = {"ledgerId": -1, "entryId": -1}
+_CUT: Final = {"cut": "true"}
+
+
+class _Reply(NamedTuple):
+    status: int
+    body: Any
+
+
+class PulsarAdmin:
+    """The admin interface; topics go by their paths `TENANT/NAMESPACE/TOPIC`."""
+
+    def __init__(self, doors: Doors, location: PulsarLocation) -> None:
+        """StoreRefusesError when a file of the location is not there, or not right."""
+        self._doors = doors
+        self._location = location
+        self._opener = build_opener(ProxyHandler({}), _SameRequest(), HTTPSHandler(context=_trust(location)))
+
+    async def make_topic(self, topic: str) -> None:
+        """Make the topic if need be, and see that it keeps its messages. UnsafeTopicError, StorageError."""
+        stats = await self._stats(topic)
+        if stats is None:
+            await self._call("PUT", f"persistent/{topic}", but=(409,))
+            stats = await self._stats(topic) or {}
+        if SUBSCRIPTION not in stats.get("cursors", {}):
+            if not str(stats.get("lastConfirmedEntry", ":-1")).endswith(":-1"):
+                _refuse(
+                    topic, f"has messages and no subscription {SUBSCRIPTION}, which keeps them: take another prefix"
+                )
+            await self._call("PUT", f"persistent/{topic}/subscription/{SUBSCRIPTION}", _EARLIEST, but=(409,))
+        paths = [f"persistent/{topic}/{policy}?applied=true" for policy in _TOPIC_POLICIES]
+        replies = await asyncio.gather(*(self._call("GET", path) for path in paths))
+        policies = dict(zip(_TOPIC_POLICIES, (reply.body for reply in replies), strict=True))
+        policies["subscriptionExpirationTime"] = await self._expiration_minutes()
+        _refuse(topic, forgets(policies))
+
+    async def _expiration_minutes(self) -> int:
+        """After how long a subscription without consumers is deleted; 0 for never."""
+        found = await self._call("GET", f"namespaces/{self._location.namespace}/subscriptionExpirationTime")
+        if found.body is not None:
+            return int(found.body)
+        # The brokers' own counts, which not everybody may see.
+        brokers = await self._call("GET", "brokers/configuration/runtime", but=(401, 403))
+        return int(brokers.body.get("subscriptionExpirationTimeMinutes", 0)) if brokers.status == 200 else 0
+
+    async def beginning(self, topic: str) -> Beginning:
+        """See `topic.Topic`. At the offset there may be no message, but the end of a ledger."""
+        offset = await self.first_kept(topic)
+        properties = await self._call("GET", f"persistent/{topic}/subscription/{SUBSCRIPTION}/properties")
+        return Beginning(offset, cut=offset.number > 0 or bool(properties.body))
+
+    async def first_kept(self, topic: str) -> Offset:
+        """From here on no message was deleted."""
+        stats = await self._stats(topic) or {}
+        cursor = stats.get("cursors", {}).get(SUBSCRIPTION)
+        if cursor is None:
+            raise UnsafeTopicError(f"{topic}: its subscription {SUBSCRIPTION}, which keeps the messages, was deleted")
+        run, _, number = cursor["markDeletePosition"].partition(":")
+        return Offset(int(run), int(number) + 1)
+
+    async def truncate(self, topic: str, before: Offset) -> None:
+        """Let go what is below. Pulsar deletes whole ledgers, in its own time."""
+        if before <= await self.first_kept(topic):
+            return
+        cursor = f"persistent/{topic}/subscription/{SUBSCRIPTION}"
+        # First, as a cursor alone may come to look like that of a new topic.
+        await self._call("PUT", f"{cursor}/properties", _CUT)
+        await self._call("POST", f"{cursor}/resetcursor", {"ledgerId": before.run, "entryId": before.number})
+
+    async def _stats(self, topic: str) -> dict[str, Any] | None:
+        reply = await self._call("GET", f"persistent/{topic}/internalStats", but=(404,))
+        return None if reply.status == 404 else reply.body
+
+    async def _call(self, method: str, path: str, body: object = None, *, but: tuple[int, ...] = ()) -> _Reply:
+        """The answer to a request that succeeded, or has one of the statuses `but`. All that is asked here may be asked
+        twice. StoreRefusesError, StorageError."""
+        url = f"{self._location.admin_url}/admin/v2/{quote(path, safe='/?=')}"
+        deadline_s = self._doors.clock.monotonic_s() + CALL_WITHIN_S
+        backoff = Backoff(self._doors.random, _BACKOFF_S, _BACKOFF_MAX_S)
+        while True:
+            reply = await self._doors.compute.run_io(self._ask, method, url, body)
+            if 200 <= reply.status < 300 or reply.status in but:
+                return reply
+            if 300 <= reply.status < 500:
+                raise StoreRefusesError(f"{method} {url}: {reply.status} {reply.body}")
+            if self._doors.clock.monotonic_s() >= deadline_s:
+                raise StorageError(f"{method} {url}: {reply.body}")
+            await self._doors.clock.sleep(backoff.next_s())
+
+    def _ask(self, method: str, url: str, body: object) -> _Reply:
+        """Status 0: there was no answer."""
+        headers = {"Content-Type": "application/json", **self._identity()}
+        request = Request(url, None if body is None else msgspec.json.encode(body), headers, method=method)
+        try:
+            with self._opener.open(request, timeout=_REQUEST_S) as answer:
+                return _Reply(answer.status, _decoded(answer.read()))
+        except HTTPError as error:
+            with error:
+                return _Reply(error.code, _decoded(error.read()) or error.reason)
+        except OSError as error:  # urllib's own errors are among these
+            if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
+                raise StoreRefusesError(f"{url}: {error}") from None
+            return _Reply(0, str(error))
+
+    def _identity(self) -> dict[str, str]:
+        location = self._location
+        if token := read_token(self._doors, location):
+            return {"Authorization": f"Bearer {token}"}
+        if location.user:
+            pair = base64.b64encode(f"{location.user}:{location.password}".encode()).decode()
+            return {"Authorization": f"Basic {pair}"}
+        return {}
+
+
+class _SameRequest(HTTPRedirectHandler):
+    """A broker that does not serve the topic names the one that does, which is asked the same."""
+
+    def redirect_request(
+        self, req: Request, fp: object, code: int, msg: str, headers: object, newurl: str
+    ) -> Request | None:
+        return Request(newurl, req.data, dict(req.headers), method=req.get_method())
+
+
+def read_token(doors: Doors, location: PulsarLocation) -> str:
+    """The token as it is now; empty if there is none, or no file of it. Blocks, and raises nothing: pulsar-client asks
+    on threads where an error would end the process."""
+    if not location.token_file:
+        return location.token
+    try:
+        return doors.files.read(location.token_file).decode().strip()
+    except (OSError, ElanusError, UnicodeDecodeError):
+        return ""
+
+
+def _refuse(name: str, reason: str) -> None:
+    if reason:
+        raise UnsafeTopicError(f"{name}: {reason}")
+
+
+def _trust(location: PulsarLocation) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=location.authority or None)
+        context.check_hostname = location.check_host
+        if location.certificate:
+            context.load_cert_chain(location.certificate, location.private_key or None)
+    except OSError as error:
+        files = ", ".join(filter(None, (location.authority, location.certificate, location.private_key)))
+        raise StoreRefusesError(f"{files}: {error}") from None
+    return context
+
+
+def _decoded(text: bytes) -> Any:
+    """What an answer says, if it is JSON; a page for people is not."""
+    try:
+        return msgspec.json.decode(text) if text else None
+    except msgspec.DecodeError:
+        return None

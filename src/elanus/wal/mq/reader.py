@@ -1,0 +1,104 @@
+"""From the messages of a topic to the entries that count: what every reader of a log on a broker does."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+from elanus.base.errors import OutcomeUnknownError, StorageError
+from elanus.base.limits import KIB
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.channel import Position
+from elanus.wal.mq.client import Offset, Topic
+from elanus.wal.mq.fencing import Kind, Standing, accept
+from elanus.wal.mq.format import decode_entry, decode_message, encode_note
+
+MARKS_MAX: Final = 8
+INLINE_BYTES_MAX: Final = 64 * KIB
+"""Up to this size checksums are cheaper than a change of thread."""
+
+
+async def append_note(topic: Topic, kind: Kind, term: int = 0, token: int = 0) -> Offset:
+    """Append an OPEN or a MARK; where it stands, or a place behind it if the broker does not tell. StorageError."""
+    for _ in range(MARKS_MAX):
+        try:
+            told = await topic.append(encode_note(kind, term, token))
+        except OutcomeUnknownError as error:
+            raise StorageError(error.message) from None
+        if told is not None:
+            return told
+        kind, term, token = Kind.MARK, 0, 0
+    raise StorageError(f"{topic.name}: the broker does not say where messages stand")
+
+
+class Entry(NamedTuple):
+    """Consecutive batches of one term that count."""
+
+    first: Position
+    offset: Offset
+    """Of its first message."""
+    bodies: tuple[memoryview, ...]
+
+    @property
+    def size(self) -> int:
+        """Bytes."""
+        return sum(map(len, self.bodies))
+
+
+class Counting:
+    """Puts messages through the rule, one after another, and joins those that count into entries."""
+
+    def __init__(self, name: str, standing: Standing) -> None:
+        self.standing = standing
+        self._name = name
+        self._bodies: list[memoryview] = []
+        self._offset = Offset(0, 0)
+
+    def take(self, offset: Offset, data: bytes) -> Entry | None:
+        """The entry that this message completes. CorruptedError."""
+        claim, first_sequence, part, part_count, body = decode_message(data, self._name)
+        moved = accept(self.standing, claim)
+        if moved is None:
+            return None
+        self.standing = moved
+        if part == 0:
+            self._bodies, self._offset = [], offset
+        if claim.kind != Kind.DATA or part != len(self._bodies):  # the latter where reading began within an entry
+            return None
+        self._bodies.append(body)
+        if len(self._bodies) < part_count:
+            return None
+        return Entry(Position(claim.term, first_sequence, 0), self._offset, tuple(self._bodies))
+
+
+async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGenerator[tuple[Offset, bytes], None]:
+    """The messages from `start` to `last`, both inclusive; `last` exists. TruncatedError, StorageError."""
+    reader = topic.read(start)
+    try:
+        while True:
+            for offset, data in await reader.next():
+                if offset <= last:
+                    yield offset, data
+                if offset >= last:
+                    return
+    finally:
+        await reader.close()
+
+
+async def entries_through(topic: Topic, standing: Standing, start: Offset, last: Offset) -> AsyncGenerator[Entry, None]:
+    """The entries that are complete between two messages."""
+    counting = Counting(topic.name, standing)
+    async with aclosing(messages_through(topic, start, last)) as messages:
+        async for offset, data in messages:
+            entry = counting.take(offset, data)
+            if entry is not None:
+                yield entry
+
+
+async def records_of(doors: Doors, pchannel: str, topic: Topic, entry: Entry) -> list[tuple[Position, memoryview]]:
+    """The entry's records, checked; off the loop when that takes long. CorruptedError."""
+    arguments = (pchannel, entry.first[:2], entry.bodies, topic.name)
+    if entry.size <= INLINE_BYTES_MAX:
+        return decode_entry(*arguments)
+    return await doors.compute.run_io(decode_entry, *arguments)

@@ -1,0 +1,156 @@
+"""The right to append to a log on a broker.
+
+The owner runs the rule of `acceptance` over its topic as every reader does, but need not read what it knows: between
+a message and the one directly behind it nothing else can stand. After a gap the owner reads the gap, and the rule
+decides. What counts is acknowledged. If a higher term was opened first, the message is certainly not written and never
+will be. All else ends the writer with "outcome unknown" (`window`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final
+
+from elanus.base.errors import FencedError, OutcomeUnknownError, StorageError
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.channel import Position
+from elanus.wal.append.admission import LogBatch
+from elanus.wal.append.pipelined import AppendWindow
+from elanus.wal.log import OpenReport, TruncatedError
+from elanus.wal.mq.client import Offset, Topic
+from elanus.wal.mq.fencing import Claim, Kind, Standing, accept
+from elanus.wal.mq.format import decode_message, encode_entry
+from elanus.wal.mq.reader import INLINE_BYTES_MAX, append_note, messages_through
+
+if TYPE_CHECKING:
+    from elanus.wal.log import Payload
+
+GAP_WITHIN_S: Final = 30.0
+"""A gap that cannot be read in this time ends the writer."""
+
+
+class Ownership:
+    """The rule as the owner of `term` runs it: `last` is the last message that went through."""
+
+    def __init__(self, doors: Doors, topic: Topic, standing: Standing, last: Offset) -> None:
+        self.term = standing.term
+        self.standing = standing
+        self.last = last
+        self._doors = doors
+        self._topic = topic
+        self._counted: dict[int, Offset] = {}
+        """Own messages that counted and were not asked for yet."""
+
+    async def where_counted(self, claim: Claim, told: Offset | None) -> Offset | None:
+        """Where a message of the owner counted, which the broker says stands at `told`. None: it did not count, as far
+        as that. To be asked in the order of the numbers. StorageError, OutcomeUnknownError."""
+        if claim.number not in self._counted:
+            offset = told or await append_note(self._topic, Kind.MARK)
+            if offset == told and offset.follows(self.last):
+                self._take(offset, claim)
+            elif offset > self.last:
+                await self._doors.tasks.timeout(GAP_WITHIN_S, self._read_gap(offset))
+        return self._counted.pop(claim.number, None)
+
+    async def _read_gap(self, through: Offset) -> None:
+        async with aclosing(messages_through(self._topic, self.last, through)) as messages:
+            async for offset, data in messages:
+                if offset > self.last:
+                    self._take(offset, decode_message(data, self._topic.name).claim)
+
+    def _take(self, offset: Offset, claim: Claim) -> None:
+        self.last = offset
+        moved = accept(self.standing, claim)
+        if moved is not None:
+            self.standing = moved
+            if claim.kind == Kind.DATA and claim.term == self.term:
+                self._counted[claim.number] = offset
+
+
+class BrokerWriter:
+    """`log.LogWriter` on a topic. `found` is the last record before it, and what the open met; `stored` hears of each
+    entry that counts, and where it begins."""
+
+    def __init__(
+        self,
+        doors: Doors,
+        pchannel: str,
+        ownership: Ownership,
+        topic: Topic,
+        found: tuple[Position, OpenReport],
+        stored: Callable[[Position, Offset], None],
+    ) -> None:
+        self._doors = doors
+        self._pchannel = pchannel
+        self._ownership = ownership
+        self._topic = topic
+        self._end, self._report = found
+        self._stored = stored
+        self._next_number = 0
+        self._sending = asyncio.Lock()
+        self._judging = asyncio.Lock()
+        self._window = AppendWindow(doors.tasks, f"log-append-{self.term}", self._store, self._settled)
+
+    @property
+    def term(self) -> int:
+        return self._ownership.term
+
+    @property
+    def end(self) -> Position:
+        return self._end
+
+    @property
+    def report(self) -> OpenReport:
+        return self._report
+
+    @property
+    def last(self) -> Offset:
+        """A message at or above that of `end`."""
+        return self._ownership.last
+
+    async def append(self, records: Sequence[Payload]) -> Position:
+        return Position(self.term, await self._window.put(records), 0)
+
+    async def close(self) -> None:
+        await self._window.wait_idle()
+        self._window.end(StorageError(f"the log of term {self.term} is closed"))
+
+    def _settled(self, batch: LogBatch) -> None:
+        self._end = Position(self.term, batch.sequence, len(batch.records) - 1)
+
+    async def _store(self, batches: Sequence[LogBatch]) -> None:
+        """Send an entry and see that it counts. FencedError: it never will; else OutcomeUnknownError, StorageError.
+
+        Both locks are fair, and nothing is awaited between them: entries are sent, and judged, in order."""
+        async with self._sending:
+            first = Claim(Kind.DATA, self.term, self._next_number, self._ownership.standing.opener)
+            messages = await self._encode(first, batches)
+            self._next_number += len(messages)
+            answers = [self._topic.append(message) for message in messages]
+        async with self._judging:
+            told = await asyncio.gather(*answers)
+            offsets = []
+            for part, offset in enumerate(told):
+                offsets.append(await self._where_counted(first._replace(number=first.number + part), offset))
+            self._stored(Position(self.term, batches[0].sequence), offsets[0])
+
+    async def _encode(self, first: Claim, batches: Sequence[LogBatch]) -> list[bytes]:
+        records = [batch.records for batch in batches]
+        arguments = (self._pchannel, first, batches[0].sequence, records, self._topic.message_bytes_max)
+        if sum(batch.size for batch in batches) <= INLINE_BYTES_MAX:
+            return encode_entry(*arguments)
+        return await self._doors.compute.run_io(encode_entry, *arguments)
+
+    async def _where_counted(self, claim: Claim, told: Offset | None) -> Offset:
+        try:
+            offset = await self._ownership.where_counted(claim, told)
+        except (TimeoutError, TruncatedError) as error:
+            raise OutcomeUnknownError(f"{self._topic.name} cannot be read: {error}") from None
+        if offset is not None:
+            return offset
+        current = self._ownership.standing.term
+        if current > self.term:
+            raise FencedError(f"{self._pchannel}: term {self.term} was fenced by term {current}")
+        raise OutcomeUnknownError(f"{self._topic.name}: a message was lost, or stands out of order")

@@ -1,0 +1,1 @@
+"""The WAL on an object store."""

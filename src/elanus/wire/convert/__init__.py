@@ -1,0 +1,1 @@
+"""Converts between Milvus's protobuf messages and the model's values."""

@@ -1,0 +1,391 @@
+"""Writes and reads as sent into values: insert, upsert, delete, search, query.
+
+Column data is cut out of the raw bytes before protobuf sees the request, so that megabytes of floats are never parsed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+from google.protobuf.message import DecodeError
+
+from elanus.index.columns.vector_arrays import padded_lists
+from elanus.model.columns import NUMPY_DTYPES, Column
+from elanus.model.elements import FLOAT_BYTES
+from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
+from elanus.model.requests import (
+    BucketLevel,
+    BucketMetric,
+    ChainOperation,
+    Comparison,
+    Consistency,
+    DeleteRequest,
+    FieldOperation,
+    FieldUpdate,
+    FunctionChain,
+    FunctionScore,
+    HybridSearchRequest,
+    InsertRequest,
+    MissingRow,
+    NamedOrder,
+    QueryRequest,
+    SearchRequest,
+    WriteCondition,
+)
+from elanus.model.types import DataType
+from elanus.wire.convert.decode import consistency_level
+from elanus.wire.convert.decode_fields import data_type_of, decode_fields
+from elanus.wire.convert.schemas import decode_function, pairs
+from elanus.wire.proto import reader
+from elanus.wire.proto.parse import parse
+
+_FIELDS_DATA: Final = 5
+_PLACEHOLDERS, _PLACEHOLDER_TYPE, _PLACEHOLDER_VALUES = 1, 2, 3
+WALKED_BYTES_MIN: Final = 16 * 1024
+"""Bytes of a group of queries from which walking it beats protobuf, which copies each query."""
+
+
+# --- writes ---------------------------------------------------------------------------------------------------------
+def insert(data: bytes, database: str) -> InsertRequest:
+    return _insert("InsertRequest", data, database)
+
+
+def upsert(data: bytes, database: str) -> InsertRequest:
+    return _insert("UpsertRequest", data, database)
+
+
+def _insert(request_name: str, data: bytes, database: str) -> InsertRequest:
+    try:
+        found = reader.entries(data, 0, len(data))
+    except reader.UnusualError:
+        data = parse(request_name, data).SerializeToString()
+        found = _entries(data)
+    columns = [entry for entry in found if entry.number == _FIELDS_DATA and entry.wire_type == reader.DELIMITED]
+    rest = b"".join([data[entry.begin : entry.stop] for entry in found if entry.number != _FIELDS_DATA])
+    message = parse(request_name, rest)
+    is_conditional = request_name == "UpsertRequest" and message.HasField("write_condition")
+    return InsertRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partition=message.partition_name,
+        fields=tuple(chain.from_iterable(decode_fields(data, entry.value, entry.stop) for entry in columns)),
+        row_count=message.num_rows,
+        schema_timestamp=message.schema_timestamp,
+        partial_update=bool(getattr(message, "partial_update", False)),
+        updates=_updates(getattr(message, "field_ops", ())),
+        condition=_condition(message.write_condition) if is_conditional else None,
+    )
+
+
+def _updates(message: Iterable[Any]) -> tuple[FieldUpdate, ...]:
+    try:
+        return tuple(FieldUpdate(one.field_name, FieldOperation(one.op), one.path) for one in message)
+    except ValueError:
+        raise BadParameterError("FieldPartialUpdateOp.op is not known") from None
+
+
+def _condition(message: Any) -> WriteCondition:
+    try:
+        return WriteCondition(message.field, Comparison(message.op), MissingRow(message.on_missing))
+    except ValueError:
+        raise BadParameterError(
+            "write_condition is not known", expected="op GT or GTE; on_missing INSERT, SKIP or ERROR"
+        ) from None
+
+
+def _entries(data: bytes) -> list[reader.Entry]:
+    try:
+        return reader.entries(data, 0, len(data))
+    except reader.UnusualError as unusual:
+        raise RequestError(f"the request cannot be read: {unusual}") from unusual
+
+
+def delete(data: bytes, database: str) -> DeleteRequest:
+    message = parse("DeleteRequest", data)
+    return DeleteRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partition=message.partition_name,
+        filter=message.expr,
+        templates=_templates(message.expr_template_values),
+        consistency_level=consistency_level(message.consistency_level),
+    )
+
+
+# --- reads ----------------------------------------------------------------------------------------------------------
+def search(data: bytes, database: str) -> SearchRequest:
+    return _search(parse("SearchRequest", data), database)
+
+
+def _search(message: Any, database: str) -> SearchRequest:
+    ids = decode_ids(message.ids) if message.WhichOneof("search_input") == "ids" else None
+    queries, query_type = (np.empty((0, 0), "<f4"), DataType.FLOAT_VECTOR)
+    if ids is None:
+        queries, query_type = placeholders(message.placeholder_group)
+    return SearchRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partitions=tuple(message.partition_names),
+        filter=message.dsl,
+        templates=_templates(message.expr_template_values),
+        output_fields=tuple(message.output_fields),
+        params=pairs(message.search_params),
+        query_count=message.nq,
+        queries=queries,
+        query_type=query_type,
+        ids=ids,
+        consistency=_consistency(message),
+        function_score=_function_score(message),
+        highlighter=_highlighter(message),
+        aggregation=tuple(_bucket_levels(message)),
+        chains=tuple(map(_chain, message.function_chains)),
+    )
+
+
+def _chain(message: Any) -> FunctionChain:
+    return FunctionChain(message.stage, tuple(map(_chain_operation, message.ops)))
+
+
+def _chain_operation(message: Any) -> ChainOperation:
+    return ChainOperation(
+        name=message.op,
+        params=_chain_params(message.params),
+        outputs=tuple(message.outputs),
+        function=message.expr.name,
+        arguments=tuple(one.column.name for one in message.expr.args if one.HasField("column")),
+        constants=tuple(_chain_value(one.literal) for one in message.expr.args if one.HasField("literal")),
+        function_params=_chain_params(message.expr.params),
+    )
+
+
+def _chain_params(values: Any) -> dict[str, Any]:
+    return {name: _chain_value(value) for name, value in values.items()}
+
+
+def _chain_value(value: Any) -> Any:
+    """As a plain Python value."""
+    member = value.WhichOneof("value")
+    if member == "array_value":
+        return [_chain_value(one) for one in value.array_value.values]
+    if member == "object_value":
+        return _chain_params(value.object_value.fields)
+    return None if member is None else getattr(value, member)
+
+
+def _bucket_levels(message: Any) -> Iterator[BucketLevel]:
+    """The levels of a search aggregation, from the outermost one on."""
+    level = message.search_aggregation if message.HasField("search_aggregation") else None
+    while level is not None:
+        has_hits = level.HasField("top_hits")
+        yield BucketLevel(
+            fields=tuple(level.fields),
+            size=level.size,
+            search_size=level.search_size,
+            metrics=tuple(BucketMetric(alias, one.op, one.field_name) for alias, one in sorted(level.metrics.items())),
+            order=tuple(NamedOrder(one.key, one.direction, one.null_first) for one in level.order),
+            top_hits=level.top_hits.size if has_hits else None,
+            sort=tuple(NamedOrder(one.field_name, one.direction, one.null_first) for one in level.top_hits.sort),
+        )
+        level = level.sub_aggregation if level.HasField("sub_aggregation") else None
+
+
+def _highlighter(message: Any) -> dict[str, str] | None:
+    if not message.HasField("highlighter"):
+        return None
+    if message.highlighter.type != _LEXICAL:
+        raise UnsupportedError("a semantic highlighter")
+    return pairs(message.highlighter.params)
+
+
+def hybrid_search(data: bytes, database: str) -> HybridSearchRequest:
+    message = parse("HybridSearchRequest", data)
+    return HybridSearchRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partitions=tuple(message.partition_names),
+        requests=tuple(_search(one, database) for one in message.requests),
+        rank_params=pairs(message.rank_params),
+        function_score=_function_score(message),
+        chains=tuple(map(_chain, message.function_chains)),
+        output_fields=tuple(message.output_fields),
+        consistency=_consistency(message),
+    )
+
+
+def decode_ids(message: Any) -> Column:
+    """An `IDs` message as a column of keys."""
+    if message.WhichOneof("id_field") == "str_id":
+        return Column(pa.array(list(message.str_id.data), pa.large_string()))
+    return Column(np.array(message.int_id.data, np.int64))
+
+
+def _function_score(message: Any) -> FunctionScore | None:
+    if not message.HasField("function_score"):
+        return None
+    score = message.function_score
+    return FunctionScore(tuple(decode_function(function) for function in score.functions), pairs(score.params))
+
+
+def query(data: bytes, database: str) -> QueryRequest:
+    message = parse("QueryRequest", data)
+    return QueryRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partitions=tuple(message.partition_names),
+        filter=message.expr,
+        templates=_templates(message.expr_template_values),
+        output_fields=tuple(message.output_fields),
+        params=pairs(message.query_params),
+        consistency=_consistency(message),
+    )
+
+
+def _consistency(message: Any) -> Consistency:
+    return Consistency(
+        level=consistency_level(message.consistency_level),
+        guarantee_timestamp=message.guarantee_timestamp,
+        use_default=message.use_default_consistency,
+    )
+
+
+# --- filter templates -----------------------------------------------------------------------------------------------
+def _templates(values: Any) -> dict[str, Any]:
+    """Template values as plain Python values and lists."""
+    return {name: _template(value) for name, value in values.items()}
+
+
+def _template(value: Any) -> Any:
+    member = value.WhichOneof("val")
+    if member is None:
+        raise BadParameterError("a filter template value is empty")
+    return _template_array(value.array_val) if member == "array_val" else getattr(value, member)
+
+
+def _template_array(array: Any) -> list[Any]:
+    member = array.WhichOneof("data")
+    if member is None:
+        return []
+    values = getattr(array, member).data
+    if member == "array_data":
+        return [_template_array(value) for value in values]
+    if member == "json_data":
+        return list(map(_document, values))
+    return list(values)
+
+
+def _document(value: bytes) -> Any:
+    try:
+        return json.loads(value)
+    except (ValueError, RecursionError) as error:
+        raise BadParameterError(f"a filter template value is not JSON: {error}") from error
+
+
+# --- query vectors --------------------------------------------------------------------------------------------------
+def placeholders(group: bytes, walked_bytes_min: int = WALKED_BYTES_MIN) -> tuple[npt.NDArray[Any], DataType]:
+    """The queries of a serialized `PlaceholderGroup` and their type.
+
+    Dense vectors come as (n, width) in the type's storage dtype; sparse rows (bytes) and texts (str) as (n,) objects.
+    """
+    kind, raw = (len(group) >= walked_bytes_min and _uniform(group)) or (None, None)
+    if kind is None or raw is None:
+        message = _placeholder_group(group)
+        if len(message.placeholders) != 1:
+            raise BadParameterError("a search takes exactly one placeholder")
+        placeholder = message.placeholders[0]
+        if placeholder.type not in _DENSE_TYPES:
+            return _objects(placeholder)
+        kind, raw = placeholder.type, _joined(list(placeholder.values))
+    data_type = data_type_of(kind)
+    if raw.shape[1] % np.dtype(NUMPY_DTYPES[data_type]).itemsize:
+        raise RequestError(f"a query of {raw.shape[1]} bytes is no {data_type.label}")
+    return raw.view(NUMPY_DTYPES[data_type]), data_type
+
+
+def _placeholder_group(group: bytes) -> Any:
+    try:
+        return parse("PlaceholderGroup", group)
+    except DecodeError as error:
+        raise BadParameterError("the placeholder group is not one") from error
+
+
+_LEXICAL: Final = 0
+"""The type of highlighters that mark words."""
+_VECTOR_LIST: Final = 301
+"""Placeholder type of a list of float vectors that together are one query."""
+_DENSE_TYPES: Final = frozenset(
+    {
+        DataType.BINARY_VECTOR,
+        DataType.FLOAT_VECTOR,
+        DataType.FLOAT16_VECTOR,
+        DataType.BFLOAT16_VECTOR,
+        DataType.INT8_VECTOR,
+    }
+)
+
+
+def _uniform(group: bytes) -> tuple[int, npt.NDArray[np.uint8]] | None:
+    """Type and (n, bytes) of a group written as serializers do: one placeholder whose dense values have one length.
+
+    Each value then takes the same number of bytes with the same header, so all of them are one strided view.
+    """
+    try:
+        outer = reader.payload(group, 0, len(group))
+        head = reader.first(group, *outer, _PLACEHOLDER_VALUES)
+    except reader.UnusualError:
+        return None
+    kinds = [entry.value for entry in head if entry.number == _PLACEHOLDER_TYPE and entry.wire_type == reader.VARINT]
+    if not head:
+        return None
+    value = head[-1]
+    stride = value.stop - value.begin
+    if len(kinds) != 1 or kinds[0] not in _DENSE_TYPES or value.number != _PLACEHOLDER_VALUES:
+        return None
+    if value.wire_type != reader.DELIMITED or value.stop == value.value or (outer[1] - value.begin) % stride:
+        return None
+    table = np.frombuffer(group, np.uint8, outer[1] - value.begin, value.begin).reshape(-1, stride)
+    width = value.value - value.begin
+    if not (table[:, :width] == table[0, :width]).all():
+        return None
+    return kinds[0], table[:, width:].copy()
+
+
+def _joined(values: list[bytes]) -> npt.NDArray[np.uint8]:
+    if not values:
+        return np.empty((0, 0), np.uint8)
+    if len(set(map(len, values))) != 1:
+        raise RequestError("the query vectors of a search differ in length")
+    return np.frombuffer(b"".join(values), np.uint8).reshape(len(values), -1)
+
+
+def _objects(placeholder: Any) -> tuple[npt.NDArray[Any], DataType]:
+    if placeholder.type == DataType.VARCHAR:
+        values: list[Any] = list(map(_decoded, placeholder.values))
+    elif placeholder.type == _VECTOR_LIST:
+        return padded_lists(_of_floats(placeholder.values)), DataType.ARRAY_OF_VECTOR
+    elif placeholder.type == DataType.SPARSE_FLOAT_VECTOR:
+        values = list(placeholder.values)
+    else:
+        raise UnsupportedError(f"search with placeholder type {placeholder.type}")
+    queries = np.empty(len(values), object)
+    queries[:] = values
+    return queries, data_type_of(placeholder.type)
+
+
+def _of_floats(values: Iterable[bytes]) -> list[bytes]:
+    lists = list(values)
+    if any(len(one) % FLOAT_BYTES for one in lists):
+        raise RequestError("a query of a search is not a list of floats")
+    return lists
+
+
+def _decoded(value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        raise RequestError("the text of a search is not UTF-8") from None

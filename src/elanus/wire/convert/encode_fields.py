@@ -1,0 +1,247 @@
+"""Result columns into `FieldData` and `IDs` messages, written as bytes.
+
+Scalars go out at full length with `valid_data`; vector columns carry only their valid rows, as Milvus sends them. So it
+is with the elements of arrays and of lists of vectors. Big payloads are assembled with NumPy (`wire.pack`), small ones
+by protobuf, which is quicker for a few rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from elanus.base.errors import InvariantError
+from elanus.model.columns import NUMPY_DTYPES, Column, Values
+from elanus.model.elements import FLOAT_BYTES, filled, given, given_vectors
+from elanus.model.requests import OutgoingField
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType
+from elanus.wire.convert.decode_fields import ELEMENT_MEMBERS
+from elanus.wire.convert.schemas import part_name
+from elanus.wire.proto import writer
+from elanus.wire.proto.messages import messages
+
+_VECTORISED_FROM: Final = 512
+"""Rows of strings or documents from which NumPy beats protobuf's list of objects."""
+_ARRAYS_VECTORISED_FROM: Final = 64
+"""Rows of arrays from which NumPy beats protobuf's messages, one per row."""
+_SCALARS, _VECTORS, _VALID, _STRUCTS = 3, 4, 7, 8
+_VECTOR_ARRAY = 8
+_SCALAR_MEMBERS: Final = {
+    DataType.BOOL: 1,
+    DataType.INT8: 2,
+    DataType.INT16: 2,
+    DataType.INT32: 2,
+    DataType.INT64: 3,
+    DataType.FLOAT: 4,
+    DataType.DOUBLE: 5,
+    DataType.STRING: 6,
+    DataType.VARCHAR: 6,
+    DataType.TEXT: 6,
+    DataType.ARRAY: 8,
+    DataType.JSON: 9,
+    DataType.GEOMETRY: 12,
+    DataType.TIMESTAMPTZ: 6,
+}
+_BYTE_VECTOR_MEMBERS: Final = {
+    DataType.BINARY_VECTOR: 3,
+    DataType.FLOAT16_VECTOR: 4,
+    DataType.BFLOAT16_VECTOR: 5,
+    DataType.INT8_VECTOR: 7,
+}
+_FIXED: Final = {DataType.FLOAT: "<f4", DataType.DOUBLE: "<f8"}
+_FLOAT_VECTOR, _SPARSE = 2, 6
+_SCALAR_FLAGS, _VECTOR_FLAGS = 17, 9
+"""Members of one row: which of its elements are not null."""
+
+
+def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False) -> Iterator[list[writer.Part]]:
+    """The `FieldData` messages of a result: the parts of a struct array become one. `omits_nulls`: of a request to
+    Milvus, which wants the elements of arrays without those that are null."""
+    structs: dict[str, list[writer.Part]] = {}
+    for one in fields:
+        struct = one.field.struct_name
+        if not struct:
+            yield encode_field(one.field, one.column, omits_nulls=omits_nulls)
+            continue
+        part = msgspec.structs.replace(one.field, name=part_name(one.field))
+        encoded = encode_field(part, one.column, omits_nulls=omits_nulls)
+        structs.setdefault(struct, []).extend(writer.wrap(1, encoded))
+    for struct, parts in structs.items():
+        head = writer.integer(1, int(DataType.ARRAY_OF_STRUCT)) + writer.text(2, struct)
+        yield [head, *writer.wrap(_STRUCTS, parts)]
+
+
+def encode_field(field: FieldSchema, column: Column, *, omits_nulls: bool = False) -> list[writer.Part]:
+    """One `FieldData` message, in parts."""
+    head = writer.integer(1, int(field.data_type)) + writer.text(2, field.name)
+    tail = writer.integer(5, field.field_id) + writer.integer(6, int(field.is_dynamic))
+    valid = column.valid
+    if valid is None and field.nullable:
+        valid = np.ones(len(column), np.bool_)
+    if valid is not None and len(valid):
+        tail += writer.chunk(_VALID, valid.tobytes())
+    if field.data_type.is_vector:
+        body = writer.wrap(_VECTORS, _vectors(field, _only_valid(column)))
+    else:
+        body = writer.wrap(_SCALARS, _scalars(field, column.values, omits_nulls))
+    return [head, *body, tail]
+
+
+def encode_keys(keys: Column) -> bytes:
+    """An `IDs` message; empty for no keys."""
+    values = keys.values
+    if not len(values):
+        return b""
+    if isinstance(values, np.ndarray):
+        return writer.chunk(1, writer.chunk(1, writer.packed_varints(values)))
+    return writer.chunk(2, _strings(values))
+
+
+def encode_element_indices(number: int, places: Column) -> bytes:
+    """A repeated `ElementIndices` field of that number, from lists of integers."""
+    if isinstance(places.values, np.ndarray):
+        raise InvariantError("places of elements are not lists")
+    offsets = np.asarray(places.values.offsets)
+    flat = np.asarray(places.values.values)[offsets[0] : offsets[-1]]
+    content, lengths = writer.packed_varint_rows(flat)
+    rows = writer.group_lengths(lengths, offsets - offsets[0])
+    for field in (1, 1, number):
+        content, rows = writer.delimited(field, rows, content)
+    return content.tobytes()
+
+
+# --- scalars --------------------------------------------------------------------------------------------------------
+def _scalars(field: FieldSchema, values: Values, omits_nulls: bool) -> list[writer.Part]:
+    """A `ScalarField` message."""
+    kind = field.data_type
+    member = _SCALAR_MEMBERS.get(kind)
+    if member is None:
+        raise InvariantError(f"no wire form for a result column of type {kind.label}")
+    if kind is DataType.ARRAY:
+        return writer.wrap(member, [_arrays(values, field.element_type, omits_nulls)])
+    if kind is DataType.TIMESTAMPTZ and isinstance(values, np.ndarray):
+        values = _iso_texts(values)
+    if isinstance(values, np.ndarray):
+        content = writer.raw(values, _FIXED[kind]) if kind in _FIXED else writer.packed_varints(values)
+        return writer.wrap(member, writer.wrap(1, [content]) if len(content) else [])
+    return writer.wrap(member, [_strings(values)])
+
+
+def _strings(values: pa.Array) -> bytes:
+    """The content of a `StringArray`, `BytesArray` or like message: repeated field 1."""
+    if len(values) < _VECTORISED_FROM:
+        binary = values if pa.types.is_large_binary(values.type) else values.view(pa.large_binary())
+        serialized: bytes = messages().BytesArray(data=binary.to_pylist()).SerializeToString()
+        return serialized
+    content, _ = writer.delimited(1, *row_bytes(values))
+    return content.tobytes()
+
+
+def row_bytes(values: pa.Array) -> tuple[writer.Lengths, npt.NDArray[np.uint8]]:
+    """Byte length of each row of a string or bytes column, and all its bytes."""
+    if not len(values):
+        return np.empty(0, np.int64), np.empty(0, np.uint8)
+    _, offset_buffer, data_buffer = values.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int64, len(values) + 1, values.offset * 8)
+    first, last = int(offsets[0]), int(offsets[-1])
+    data = np.frombuffer(data_buffer, np.uint8, last - first, first) if last > first else np.empty(0, np.uint8)
+    return np.diff(offsets), data
+
+
+def _iso_texts(values: npt.NDArray[Any]) -> pa.Array:
+    """Microseconds since 1970 as UTC times: 2025-01-31T12:00:00.5Z, without trailing zeros."""
+    texts = np.datetime_as_string(values.astype(np.int64).view("M8[us]"), unit="us")
+    trimmed = np.strings.add(np.strings.rstrip(np.strings.rstrip(texts, "0"), "."), "Z")
+    return pa.array(trimmed, pa.large_string())
+
+
+def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> bytes:
+    """An `ArrayArray` message: one `ScalarField` per row, which says where it has nulls if any row has some."""
+    found = values.flatten()
+    elements, is_given = filled(found), given(found)
+    if len(values) < _ARRAYS_VECTORISED_FROM and is_given is None:
+        name = ELEMENT_MEMBERS[element_type]
+        rows = [{name: {"data": row}} for row in values.to_pylist()]
+        serialized: bytes = messages().ArrayArray(data=rows, element_type=int(element_type)).SerializeToString()
+        return serialized
+    offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8)
+    offsets = ends = offsets - offsets[0]
+    if is_given is not None and omits_nulls:
+        elements, ends = found.drop_null(), np.concatenate((np.zeros(1, np.int64), np.cumsum(is_given)))[offsets]
+    if element_type.is_string:
+        content, lengths = writer.delimited(1, *row_bytes(elements))
+        row_lengths = writer.group_lengths(lengths, ends)
+    else:
+        content, lengths = _packed_elements(elements, element_type)
+        content, row_lengths = writer.delimited(1, writer.group_lengths(lengths, ends), content)
+    content, row_lengths = writer.delimited(_SCALAR_MEMBERS[element_type], row_lengths, content)
+    if is_given is not None:
+        flags = writer.delimited(_SCALAR_FLAGS, np.diff(offsets), is_given.view(np.uint8))
+        content, row_lengths = writer.beside([(content, row_lengths), flags], len(values))
+    content, _ = writer.delimited(1, row_lengths, content)
+    return content.tobytes() + writer.integer(2, int(element_type))
+
+
+def _packed_elements(elements: pa.Array, element_type: DataType) -> tuple[npt.NDArray[np.uint8], writer.Lengths]:
+    """Packed bytes of all elements and the bytes of each."""
+    numbers = elements.to_numpy(zero_copy_only=False)
+    if element_type in _FIXED:
+        kind = np.dtype(_FIXED[element_type])
+        packed = np.frombuffer(writer.raw(numbers, kind.str), np.uint8)
+        return packed, np.full(len(numbers), kind.itemsize, np.int64)
+    return writer.packed_varint_rows(numbers)
+
+
+# --- vectors --------------------------------------------------------------------------------------------------------
+def _only_valid(column: Column) -> Values:
+    if column.valid is None or column.valid.all():
+        return column.values
+    return column.take(np.flatnonzero(column.valid)).values
+
+
+def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
+    """A `VectorArray` message: one `VectorField` per row, which says where it has nulls if any row has some."""
+    lengths, data = row_bytes(values)
+    width = FLOAT_BYTES * field.dimension
+    vectors = data.view("<f4").reshape(-1, field.dimension)
+    is_given = given_vectors(vectors)
+    flags: writer.ByteRows | None = None
+    if is_given is not None:
+        counts = lengths // width
+        flags = writer.delimited(_VECTOR_FLAGS, counts, is_given.view(np.uint8))
+        ends = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
+        lengths = writer.group_lengths(width * is_given.astype(np.int64), ends)
+        data = vectors[is_given].reshape(-1).view(np.uint8)
+    content, lengths = writer.delimited(1, lengths, data)
+    content, lengths = writer.delimited(_FLOAT_VECTOR, lengths, content)
+    if flags is not None:
+        content, lengths = writer.beside([(content, lengths), flags], len(values))
+    head = np.frombuffer(writer.integer(1, field.dimension), np.uint8)
+    content, lengths = writer.prefixed(head, lengths, content)
+    content, _ = writer.delimited(2, lengths, content)
+    return writer.integer(1, field.dimension) + content.tobytes() + writer.integer(3, int(DataType.FLOAT_VECTOR))
+
+
+def _vectors(field: FieldSchema, values: Values) -> list[writer.Part]:
+    """A `VectorField` message."""
+    kind = field.data_type
+    if kind is DataType.SPARSE_FLOAT_VECTOR:
+        _, data = row_bytes(values)
+        width = int(data.view("<u4")[::2].max()) + 1 if len(data) else 0
+        sparse = _strings(values) + writer.integer(2, width)
+        return [writer.integer(1, width), *writer.wrap(_SPARSE, [sparse])]
+    if kind is DataType.ARRAY_OF_VECTOR:
+        return [writer.integer(1, field.dimension), *writer.wrap(_VECTOR_ARRAY, [_vector_lists(field, values)])]
+    if not isinstance(values, np.ndarray):
+        raise InvariantError(f"a dense vector column of field {field.name} is not an array")
+    head = writer.integer(1, field.dimension or values.shape[1])
+    content = writer.raw(values, NUMPY_DTYPES[kind])
+    if kind is DataType.FLOAT_VECTOR:
+        return [head, *writer.wrap(_FLOAT_VECTOR, writer.wrap(1, [content]) if len(content) else [])]
+    return [head, *writer.wrap(_BYTE_VECTOR_MEMBERS[kind], [content])]

@@ -1,0 +1,82 @@
+"""Imports of files, on the wire."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest, ImportState
+from elanus.wire.convert.schemas import pairs, set_pairs
+from elanus.wire.proto.messages import messages
+from elanus.wire.proto.parse import parse
+
+STATES: Final = {
+    ImportState.PENDING: 0,
+    ImportState.FAILED: 1,
+    ImportState.IMPORTING: 2,
+    ImportState.COMPLETED: 6,
+}
+
+
+def files(data: bytes, database: str) -> ImportRequest:
+    """All files of a request are one group here."""
+    message = parse("ImportRequest", data)
+    return ImportRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        partition=message.partition_name,
+        groups=(tuple(message.files),),
+        options=pairs(message.options),
+    )
+
+
+def job(data: bytes, database: str) -> ImportJobsRequest:
+    """GetImportState."""
+    return ImportJobsRequest(database=database, job_id=parse("GetImportStateRequest", data).task)
+
+
+def jobs(data: bytes, database: str) -> ImportJobsRequest:
+    """ListImportTasks."""
+    message = parse("ListImportTasksRequest", data)
+    return ImportJobsRequest(
+        database=message.db_name or database, collection=message.collection_name, limit=max(0, message.limit)
+    )
+
+
+def begun(job_id: int) -> bytes:
+    return _serialized(messages().ImportResponse(tasks=[job_id]))
+
+
+def state(replies: Sequence[ImportJobReply]) -> bytes:
+    (reply,) = replies
+    return _serialized(_filled(messages().GetImportStateResponse(), reply))
+
+
+def states(replies: Sequence[ImportJobReply]) -> bytes:
+    message = messages().ListImportTasksResponse()
+    for reply in replies:
+        _filled(message.tasks.add(), reply).status.SetInParent()
+    return _serialized(message)
+
+
+def _filled(message: Any, reply: ImportJobReply) -> Any:
+    message.state = STATES[reply.state]
+    message.row_count = reply.row_count
+    message.id = reply.job_id
+    message.collection_id = reply.collection_id
+    message.create_ts = reply.created_ms // 1000
+    infos = {
+        "files": ",".join(name for group in reply.groups for name in group),
+        "collection": reply.collection,
+        "partition": reply.partition,
+        "progress_percent": str(reply.progress),
+        "failed_reason": reply.reason,
+    }
+    set_pairs(message.infos, infos)
+    return message
+
+
+def _serialized(message: Any) -> bytes:
+    message.status.SetInParent()
+    data: bytes = message.SerializeToString()
+    return data

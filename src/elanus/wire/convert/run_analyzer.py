@@ -1,0 +1,162 @@
+"""RunAnalyzer: texts as an analyzer takes them apart, for whoever chooses or checks one.
+
+The handler finds the analyzers, those of a field or one that is described in the request; the encoder makes the terms,
+since that is all the work there is, and weighed like other answers (`wire.calls`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from elanus.base.limits import MIB
+from elanus.model.channel import hash_keys
+from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
+from elanus.model.requests import CollectionRequest, PartitionsRequest
+from elanus.model.schema import FieldSchema
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.text.analyzer import Analyzer, make_analyzer
+from elanus.text.errors import TextError
+from elanus.text.fields import field_analyzer, is_analyzed, several_analyzers
+from elanus.text.grpc_tokenizer import run_waiting
+from elanus.text.tokens import Tokens
+from elanus.wire.handlers import loading_progress
+from elanus.wire.proto.messages import messages
+from elanus.wire.proto.parse import parse
+
+ANALYZED_BYTES_MAX: Final = 4 * MIB
+"""Of all texts of a call: every token becomes a message of its own."""
+
+
+class AnalyzeRequest(CollectionRequest, frozen=True, kw_only=True):
+    """`parameters` describe an analyzer, unless `collection` and `field` name one. `names`: which of a field's several
+    analyzers takes each text, or all."""
+
+    texts: tuple[bytes, ...]
+    parameters: str = ""
+    field: str = ""
+    names: tuple[str, ...] = ()
+    with_detail: bool = False
+    with_hash: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Analysis:
+    """Texts with the analyzer of each. `tokens` are there already where an analyzer waits for another server."""
+
+    texts: tuple[bytes, ...]
+    analyzers: tuple[Analyzer, ...]
+    tokens: tuple[Tokens, ...] = ()
+
+    async def awaited(self) -> Analysis:
+        """With all that is to be waited for."""
+        if not any(analyzer.waits for analyzer in self.analyzers):
+            return self
+        return replace(self, tokens=await run_waiting(lambda: tuple(self.each())))
+
+    def each(self) -> Iterable[Tokens]:
+        """The tokens of each text."""
+        if self.tokens:
+            return self.tokens
+        pairs = zip(self.texts, self.analyzers, strict=True)
+        return (analyzer.tokens([_decoded(text, row)]) for row, (text, analyzer) in enumerate(pairs))
+
+    @property
+    def size_bytes(self) -> int:
+        """Of all texts."""
+        return sum(map(len, self.texts))
+
+
+def request(data: bytes, database: str) -> AnalyzeRequest:
+    message = parse("RunAnalyzerRequest", data)
+    return AnalyzeRequest(
+        database=message.db_name or database,
+        collection=message.collection_name,
+        texts=tuple(message.placeholder),
+        parameters=message.analyzer_params,
+        field=message.field_name,
+        names=tuple(message.analyzer_names),
+        with_detail=message.with_detail,
+        with_hash=message.with_hash,
+    )
+
+
+async def analysis(frontend: Frontend, asked: AnalyzeRequest) -> Analysis:
+    """The analyzers that the request means."""
+    found = Analysis(asked.texts, ())
+    if found.size_bytes > ANALYZED_BYTES_MAX:
+        raise BadParameterError(
+            f"run analyzer takes {ANALYZED_BYTES_MAX} bytes of texts at most, got {found.size_bytes}"
+        )
+    if not asked.texts:
+        return found
+    if not asked.collection:
+        return await Analysis(asked.texts, (make_analyzer(asked.parameters),) * len(asked.texts)).awaited()
+    if asked.parameters:
+        raise RequestError("run analyzer can't use analyzer params and (collection,field) in same time")
+    if not asked.field:
+        raise RequestError("must set field name when collection name was set")
+    description = await frontend.describe_collection(asked)
+    await loading_progress(frontend, PartitionsRequest(database=asked.database, collection=asked.collection))
+    field = description.schema.field(asked.field)
+    if field is None:
+        raise FieldNotFoundError(asked.field)
+    return await Analysis(asked.texts, _analyzers(field, asked)).awaited()
+
+
+def _analyzers(field: FieldSchema, asked: AnalyzeRequest) -> tuple[Analyzer, ...]:
+    """The analyzer of each text."""
+    text_count, name_count = len(asked.texts), len(asked.names)
+    if not is_analyzed(field):
+        raise RequestError(
+            f"analyzer runner for field {field.field_id} not exist, now only support run analyzer by field if field "
+            "was bm25 input field"
+        )
+    analyzers = several_analyzers(field)
+    if analyzers is None:
+        return (field_analyzer(field),) * text_count
+    if not name_count:
+        raise RequestError("analyzer names must be set for multi analyzer")
+    if name_count not in (1, text_count):
+        raise RequestError(
+            "only support set one analyzer name for all text or set analyzer name for each text, "
+            f"but now analzer name num: {name_count}, text num: {text_count}"
+        )
+    names = asked.names if name_count == text_count else asked.names * text_count
+    return tuple(analyzers.analyzer(name) for name in names)
+
+
+def results(asked: AnalyzeRequest, found: Analysis) -> bytes:
+    """The response: the tokens of each text."""
+    response = messages().RunAnalyzerResponse()
+    response.status.SetInParent()
+    for tokens in found.each():
+        _add(response.results.add(), tokens, asked)
+    data: bytes = response.SerializeToString()
+    return data
+
+
+def _add(result: Any, tokens: Tokens, asked: AnalyzeRequest) -> None:
+    terms = tokens.terms.to_pylist()
+    hashes = (hash_keys(tokens.terms).astype("u8") % 0xFFFFFFFF).tolist() if asked.with_hash and terms else []
+    columns = (tokens.starts, tokens.ends, tokens.positions, tokens.position_lengths)
+    for number, start, end, position, length in zip(
+        tokens.term_numbers.tolist(), *(column.tolist() for column in columns), strict=True
+    ):
+        token = result.tokens.add(token=terms[number])
+        if asked.with_hash:
+            token.hash = hashes[number]
+        if asked.with_detail:
+            token.start_offset, token.end_offset = start, end
+            token.position, token.position_length = position, length
+
+
+def _decoded(text: bytes, row: int) -> str:
+    try:
+        return text.decode()
+    except UnicodeDecodeError:
+        shown = text[:100].decode("utf-8", "replace")
+        raise TextError(
+            f"input with analyzer should be utf-8 format, but row: {row} not utf-8 format. data: {shown}"
+        ) from None

@@ -1,0 +1,1 @@
+"""Milvus's protobuf message classes, and a reader and writer for the protobuf encoding."""

@@ -1,0 +1,181 @@
+"""Milvus's protobuf messages, taken from the installed `pymilvus` without importing it.
+
+`import pymilvus` costs 0.3 s and 100 MB, and the default descriptor pool holds each message name only once per process.
+So the generated `*_pb2.py` files of whichever pymilvus is installed are read as text, the serialized descriptors in
+them are lifted out of their syntax trees, and message classes are made in a pool of our own. A pymilvus imported
+beside the server in one process, of the same version or another, is not disturbed. What an older one lacks is added
+(`later_messages`).
+
+`messages()` is the catalogue; it is built once, at its first call. Its requests hold only the fields that are read here
+(`request_fields`).
+"""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import os
+from dataclasses import dataclass
+from functools import cache
+from importlib.machinery import SourceFileLoader
+from importlib.util import find_spec
+from typing import Any, Final
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from elanus.base.errors import InvariantError
+from elanus.wire.proto.milvus3_messages import add_later
+from elanus.wire.proto.request_fields import READ, is_harmless
+
+SERVICE: Final = "milvus.proto.milvus.MilvusService"
+STATUS: Final = "milvus.proto.common.Status"
+_ROOT_FILE: Final = "milvus.proto"
+_GOOGLE_PREFIX: Final = "google/protobuf/"
+_LOG_PACKAGE: Final = "milvus.proto.msg"
+"""Messages of Milvus's own log, some of which are named as requests are."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceMethod:
+    """One call of the service: names of its request and response classes, and whether it streams."""
+
+    name: str
+    request: Any
+    response: Any
+    streaming: bool
+
+
+class Messages:
+    """Message classes by short name, where names are unique over Milvus's packages, and the service's methods.
+
+    `unread` names the fields that requests may hold and the classes lack, by message and number.
+    """
+
+    def __init__(
+        self,
+        classes: dict[str, Any],
+        methods: dict[str, ServiceMethod],
+        enums: dict[str, dict[str, int]],
+        unread: dict[tuple[str, int], str],
+    ) -> None:
+        self._classes = classes
+        self.methods = methods
+        self.enums = enums
+        self.unread = unread
+
+    def __getattr__(self, name: str) -> Any:
+        try:
+            return self._classes[name]
+        except KeyError:
+            raise AttributeError(f"the installed pymilvus has no message {name}") from None
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._classes
+
+
+@cache
+def messages() -> Messages:
+    """The catalogue of the installed pymilvus."""
+    return load_messages(_generated_folder())
+
+
+def load_messages(folder: str) -> Messages:
+    """The catalogue of the `*_pb2.py` files in `folder`."""
+    pool = descriptor_pool.DescriptorPool()
+    files = _files(folder, _ROOT_FILE, set())
+    unread: dict[tuple[str, int], str] = {}
+    for file in files:
+        add_later(file)
+        unread |= _leave_out_unread(file)
+        pool.AddSerializedFile(file.SerializeToString())
+    classes: dict[str, Any] = {}
+    enums: dict[str, dict[str, int]] = {}
+    for file in files:
+        if file.name.startswith(_GOOGLE_PREFIX):
+            continue
+        prefix = f"{file.package}." if file.package else ""
+        for message in file.message_type:
+            descriptor = pool.FindMessageTypeByName(prefix + message.name)
+            classes[message.name] = message_factory.GetMessageClass(descriptor)
+            for inner in descriptor.nested_types:
+                classes.setdefault(inner.name, message_factory.GetMessageClass(inner))
+        for enum in file.enum_type:
+            enums[enum.name] = {value.name: value.number for value in enum.value}
+    methods = {
+        method.name: ServiceMethod(
+            method.name,
+            message_factory.GetMessageClass(method.input_type),
+            message_factory.GetMessageClass(method.output_type),
+            method.client_streaming or method.server_streaming,
+        )
+        for method in pool.FindServiceByName(SERVICE).methods
+    }
+    return Messages(classes, methods, enums, unread)
+
+
+def _generated_folder() -> str:
+    spec = find_spec("pymilvus")
+    if spec is None or not spec.submodule_search_locations:
+        raise InvariantError("the pymilvus package, whose message definitions the wire needs, is not installed")
+    return os.path.join(spec.submodule_search_locations[0], "grpc_gen")
+
+
+def _files(folder: str, name: str, seen: set[str]) -> list[Any]:
+    """The descriptor of a file after those that it imports."""
+    if name in seen:
+        return []
+    seen.add(name)
+    serialized = _google_descriptor(name) if name.startswith(_GOOGLE_PREFIX) else _serialized_descriptor(folder, name)
+    file = descriptor_pb2.FileDescriptorProto.FromString(serialized)
+    return [*(found for dependency in file.dependency for found in _files(folder, dependency, seen)), file]
+
+
+def _leave_out_unread(file: Any) -> dict[tuple[str, int], str]:
+    """Take the fields that are neither read nor harmless out of a file's requests; gives their names."""
+    if file.package == _LOG_PACKAGE:
+        return {}
+    return {
+        (message.name, field.number): field.name
+        for message in file.message_type
+        if message.name in READ
+        for field in _narrow(message)
+    }
+
+
+def _narrow(message: Any) -> list[Any]:
+    """Take such fields out of one message's descriptor; gives them."""
+    kept: list[Any] = []
+    left_out: list[Any] = []
+    for field in message.field:
+        is_kept = field.name in READ[message.name] or is_harmless(message.name, field.name)
+        (kept if is_kept else left_out).append(field)
+    choices = sorted({field.oneof_index for field in kept if field.HasField("oneof_index")})
+    for field in kept:
+        if field.HasField("oneof_index"):
+            field.oneof_index = choices.index(field.oneof_index)
+    names = [message.oneof_decl[index] for index in choices]
+    del message.field[:], message.oneof_decl[:]
+    message.field.extend(kept)
+    message.oneof_decl.extend(names)
+    return left_out
+
+
+def _google_descriptor(name: str) -> bytes:
+    module = importlib.import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")
+    serialized: bytes = module.DESCRIPTOR.serialized_pb
+    return serialized
+
+
+def _serialized_descriptor(folder: str, name: str) -> bytes:
+    """The argument of the `AddSerializedFile(b'…')` call in the generated file."""
+    path = os.path.join(folder, name.removesuffix(".proto") + "_pb2.py")
+    source = SourceFileLoader(name, path).get_data(path)
+    for statement in ast.parse(source).body:
+        if not (isinstance(statement, ast.Assign) and isinstance(statement.value, ast.Call)):
+            continue
+        function, arguments = statement.value.func, statement.value.args
+        if isinstance(function, ast.Attribute) and function.attr == "AddSerializedFile" and len(arguments) == 1:
+            serialized = ast.literal_eval(arguments[0])
+            if isinstance(serialized, bytes):
+                return serialized
+    raise InvariantError(f"{path} holds no serialized descriptor")

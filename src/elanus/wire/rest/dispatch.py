@@ -1,0 +1,153 @@
+"""HTTP requests into calls: who may ask, which path, how long, and what an error looks like.
+
+An error of the API is an answer with status 200 and Milvus's code; other statuses are for what no call was made for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+from urllib.parse import parse_qsl, urlsplit
+
+import msgspec
+
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Doors
+from elanus.http.application import HttpRequest, HttpResponse
+from elanus.http.headers import Headers
+from elanus.model.caller import Caller
+from elanus.model.errors import CallerError, NotAuthenticatedError
+from elanus.quotas.errors import RateLimitError
+from elanus.wire.dispatch import Calls
+from elanus.wire.rest import version1
+from elanus.wire.rest.administration import Answering
+from elanus.wire.rest.caller import RestAnswer, RestCaller
+from elanus.wire.rest.docs_page import PAGE, POLICY
+from elanus.wire.rest.openapi import document
+from elanus.wire.rest.origin_check import refusal
+from elanus.wire.rest.parse_body import body_of
+from elanus.wire.rest.paths import PATHS, UNSERVED
+
+TIMED_OUT: Final = 10001
+LIMITED: Final = 1807
+TIMEOUT_S: Final = 30.0
+TIMEOUT_S_MAX: Final = 3600.0
+_VERSION_2: Final = "/v2/vectordb/"
+_VERSION_1: Final = "/v1/vector/"
+_JSON: Final[Headers] = ((b"content-type", b"application/json; charset=utf-8"), (b"x-content-type-options", b"nosniff"))
+_HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accept-type-allow-int64"
+
+
+class RestFront:
+    """Answers whatever comes over HTTP and is not gRPC."""
+
+    def __init__(self, doors: Doors, calls: Calls, *, version: str, allowed: frozenset[str]) -> None:
+        """`allowed`: origins and host names that web pages may come from, see `guard`."""
+        self._doors = doors
+        self._calls = calls
+        self._version = version
+        self._allowed = allowed
+
+    async def respond(self, request: HttpRequest) -> HttpResponse:
+        """The answer to one request."""
+        headers = dict(request.headers)
+        reason = refusal(headers, request.peer, self._allowed)
+        if reason:
+            return _told(403, 65535, reason)
+        shared = self._sharing(headers)
+        if request.method == "OPTIONS":
+            return HttpResponse(204, shared)
+        response = await self._route(request, headers)
+        return HttpResponse(response.status, (*response.headers, *shared), response.body)
+
+    def _sharing(self, headers: Mapping[bytes, bytes]) -> Headers:
+        """What a browser needs to let a page of another, allowed origin read the answer."""
+        origin = headers.get(b"origin", b"")
+        if origin.decode("latin-1") not in self._allowed and "*" not in self._allowed:
+            return ()
+        return (
+            (b"access-control-allow-origin", origin or b"*"),
+            (b"access-control-allow-methods", b"GET, POST, OPTIONS"),
+            (b"access-control-allow-headers", _HEADERS),
+            (b"vary", b"origin"),
+        )
+
+    async def _route(self, request: HttpRequest, headers: Mapping[bytes, bytes]) -> HttpResponse:
+        parts = urlsplit(request.target)
+        path, found, data = parts.path, None, request.body
+        if request.method == "POST" and path.startswith(_VERSION_2):
+            name = path.removeprefix(_VERSION_2)
+            found = PATHS.get(name) or UNSERVED.get(name)
+        elif path.startswith(_VERSION_1):
+            name = path.removeprefix(_VERSION_1)
+            found = (version1.POST_PATHS if request.method == "POST" else version1.GET_PATHS).get(name)
+            if request.method == "GET":
+                data = msgspec.json.encode(dict(parse_qsl(parts.query)))
+        elif request.method == "GET" and path == "/openapi.json":
+            return HttpResponse(200, _JSON, document(self._version))
+        elif request.method == "GET" and path == "/docs":
+            kind = (b"content-type", b"text/html; charset=utf-8")
+            return HttpResponse(200, (kind, (b"content-security-policy", POLICY)), PAGE)
+        if found is None:
+            return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
+        answer = await self._answer(found, data, self._sender(request, headers), headers)
+        if isinstance(answer, HttpResponse):
+            return answer
+        if path.startswith(_VERSION_1):
+            return HttpResponse(200, _JSON, version1.answer_of(answer))
+        return HttpResponse(
+            200, _JSON, msgspec.json.encode(answer if isinstance(answer, RestAnswer) else RestAnswer(data=answer))
+        )
+
+    def _sender(self, request: HttpRequest, headers: Mapping[bytes, bytes]) -> Caller:
+        return Caller(
+            database=headers.get(b"db-name", b"").decode("latin-1"),
+            authorization=headers.get(b"authorization", b"").decode("latin-1"),
+            address=request.peer.address,
+            certificate=request.peer.subject,
+            deadline_s=self._doors.clock.monotonic_s() + _seconds(headers),
+        )
+
+    async def _answer(
+        self, found: tuple[type, Answering], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
+    ) -> Any:
+        """What the call gives, or the response that tells why it gives nothing."""
+        caller = RestCaller(
+            partial(self._calls.perform, sender),
+            partial(self._calls.exchange, sender),
+            self._doors.compute,
+            len(data),
+            sender.database,
+            headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
+        )
+
+        async def answer() -> Any:
+            kind, answering = found
+            await self._calls.identify(sender)
+            return await answering(caller, await caller.converted(len(data), body_of, kind, data))
+
+        try:
+            return await self._doors.tasks.timeout(_seconds(headers), answer())
+        except TimeoutError:
+            return _told(408, TIMED_OUT, "request timeout")
+        except NotAuthenticatedError as error:
+            return _told(401, error.code, "user hasn't authenticated")
+        except CallerError as error:
+            return _told(403, error.code, error.message)
+        except RateLimitError as error:
+            return _told(200, LIMITED, f"request is rejected by limiter, error: {error.message}")
+        except ElanusError as error:
+            return _told(200, error.code, error.message)
+
+
+def _seconds(headers: Mapping[bytes, bytes]) -> float:
+    try:
+        wanted = float(headers.get(b"request-timeout", b""))
+    except ValueError:
+        return TIMEOUT_S
+    return min(wanted, TIMEOUT_S_MAX) if wanted > 0 else TIMEOUT_S
+
+
+def _told(status: int, code: int, message: str) -> HttpResponse:
+    return HttpResponse(status, _JSON, msgspec.json.encode({"code": code, "message": message}))

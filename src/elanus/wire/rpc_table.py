@@ -1,0 +1,587 @@
+"""The one table of Milvus's calls: how each is decoded, who answers it, what it needs, how the answer is encoded.
+
+gRPC dispatch, access control, rate limits, metrics and the coverage report are read from it. A call with no handler is
+refused in its own response type with code 10. Calls without a row get the gRPC status UNIMPLEMENTED: clients rely on it
+where a 2.6 server does not know a call, and fall back on an older one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from elanus.base.errors import ElanusError
+from elanus.model.errors import UnsupportedError
+from elanus.model.schema import DEFAULT_DATABASE
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.quotas.rates import Quota
+from elanus.wire import handlers
+from elanus.wire.auth.required_privileges import ANYBODY, Need, needs, seen_collections, seen_databases, seen_sizes
+from elanus.wire.convert import (
+    decode,
+    decode_data,
+    encode,
+    encode_data,
+    imports,
+    rbac,
+    resource_groups,
+    run_analyzer,
+    schema_changes,
+    search_cache,
+    snapshots,
+)
+from elanus.wire.proto import writer
+from elanus.wire.rpc_spec import Call, Decode, Encode
+from elanus.wire.status import describe_status_of, in_response, status_of
+
+_LISTED_ROWS_MAX: Final = 1 << 20
+"""Rows of a refused insert that are listed one by one; the number is the client's word and may be anything."""
+
+
+# --- small adapters -------------------------------------------------------------------------------------------------
+def _done(request: Any, reply: Any) -> bytes:
+    return encode.success()
+
+
+def _of_reply(function: Callable[..., bytes], *first: Any) -> Encode:
+    """An encoder that needs the reply alone."""
+    return lambda request, reply: function(*first, reply)
+
+
+def _constant(function: Callable[[], bytes]) -> Encode:
+    return lambda request, reply: function()
+
+
+def _collection(request_name: str) -> Decode:
+    return partial(decode.collection, request_name)
+
+
+def _own_database(request_name: str) -> Decode:
+    """The database must be named in the request itself: the connection's own is never created, altered or dropped."""
+    return lambda data, database: decode.database(request_name, data, "")
+
+
+def _refuse_description(request: Any, error: ElanusError) -> bytes:
+    return in_response(1, describe_status_of(request, error))
+
+
+def _refuse_metrics(request: Any, error: ElanusError) -> bytes:
+    """With an empty document: clients parse it before they look at the status."""
+    return in_response(1, status_of(error)) + writer.text(2, "{}")
+
+
+def _refuse_rows(request: Any, error: ElanusError) -> bytes:
+    """A refused insert lists all its rows as failed."""
+    refusal = in_response(1, status_of(error))
+    if request is None or request.row_count > _LISTED_ROWS_MAX:
+        return refusal
+    return refusal + writer.chunk(4, encode_data.row_numbers(request.row_count))
+
+
+async def _policy(frontend: Frontend, request: Any) -> Any:
+    return await frontend.policy()
+
+
+def _policy_change(
+    name: str, privilege: str, decode_change: Decode, error_code: int, sign: Callable[[Any, str], Any] | None = None
+) -> Call:
+    """A row that changes the policy. `error_code`: the deprecated one of its refusals."""
+    return Call(
+        name,
+        needs(privilege),
+        Quota.NONE,
+        decode_change,
+        lambda frontend, request: frontend.change_policy(request),
+        _done,
+        mutates=True,
+        refuse=partial(rbac.refused, 0, error_code),
+        sign=sign,
+    )
+
+
+_COLLECTIONS: Final = (
+    Call(
+        "CreateCollection", needs("CreateCollection"), Quota.COLLECTION, decode.create_collection,
+        lambda frontend, request: frontend.create_collection(request), _done, mutates=True,
+    ),
+    Call(
+        "DropCollection", needs("DropCollection", "collection"), Quota.COLLECTION, _collection("DropCollectionRequest"),
+        lambda frontend, request: frontend.drop_collection(request), _done, mutates=True,
+    ),
+    Call(
+        "HasCollection", needs("DescribeCollection", "collection"), Quota.NONE, _collection("HasCollectionRequest"),
+        handlers.has_collection, _of_reply(encode.truth),
+    ),
+    Call(
+        "DescribeCollection", needs("DescribeCollection", "collection"), Quota.NONE,
+        _collection("DescribeCollectionRequest"),
+        lambda frontend, request: frontend.describe_collection(request), _of_reply(encode.description),
+        refuse=_refuse_description,
+    ),
+    Call(
+        "BatchDescribeCollection", needs("DescribeCollection", "collection"), Quota.NONE, decode.batch_describe,
+        handlers.describe_each, _of_reply(encode.descriptions),
+    ),
+    Call(
+        "ShowCollections", ANYBODY, Quota.NONE, decode.show_collections,
+        lambda frontend, request: frontend.list_collections(request),
+        lambda request, reply: encode.collections(reply, request.only_loaded), seen=seen_collections,
+    ),
+    Call(
+        "RenameCollection", needs("RenameCollection", "collection", into="new_database"), Quota.COLLECTION,
+        decode.rename_collection,
+        lambda frontend, request: frontend.rename_collection(request), _done, mutates=True,
+    ),
+    Call(
+        "AlterCollection", needs("CreateCollection", "collection"), Quota.COLLECTION, decode.alter_collection,
+        lambda frontend, request: frontend.alter_collection(request), _done, mutates=True,
+    ),
+    Call(
+        "AlterCollectionField", needs("CreateCollection", "collection"), Quota.COLLECTION, decode.alter_field,
+        lambda frontend, request: frontend.alter_collection(request), _done, mutates=True,
+    ),
+    Call(
+        "AddCollectionField", needs("AddCollectionField", "collection"), Quota.COLLECTION, decode.add_field,
+        lambda frontend, request: frontend.add_field(request), _done, mutates=True,
+    ),
+    Call(
+        "AlterCollectionSchema", needs("AlterCollectionSchema", "collection"), Quota.COLLECTION,
+        schema_changes.changed, schema_changes.change, _constant(encode.success_alone), mutates=True,
+    ),
+    Call(
+        "AddCollectionStructField", needs("AddCollectionField", "collection"), Quota.COLLECTION,
+        schema_changes.struct_added, schema_changes.change, _done, mutates=True,
+    ),
+    *(
+        Call(
+            name, needs("CreateCollection", "collection"), Quota.COLLECTION,
+            partial(decode.change_function, f"{name}Request"),
+            lambda frontend, request: frontend.change_function(request), _done, mutates=True,
+        )
+        for name in ("AddCollectionFunction", "AlterCollectionFunction", "DropCollectionFunction")
+    ),
+    Call(
+        "TruncateCollection", needs("DropCollection", "collection"), Quota.COLLECTION,
+        _collection("TruncateCollectionRequest"),
+        lambda frontend, request: frontend.truncate_collection(request), _constant(encode.success_alone), mutates=True,
+    ),
+    Call(
+        "GetCollectionStatistics", needs("GetStatistics", "collection"), Quota.NONE,
+        _collection("GetCollectionStatisticsRequest"),
+        lambda frontend, request: frontend.collection_row_count(request),
+        _of_reply(encode.statistics, "GetCollectionStatisticsResponse"),
+    ),
+    Call(
+        "LoadCollection", needs("Load", "collection"), Quota.COLLECTION, decode.load_collection,
+        lambda frontend, request: frontend.load(request), _done, mutates=True,
+    ),
+    Call(
+        "ReleaseCollection", needs("Release", "collection"), Quota.COLLECTION, decode.release_collection,
+        lambda frontend, request: frontend.release(request), _done, mutates=True,
+    ),
+    Call(
+        "GetLoadingProgress", needs("GetLoadState", "collection"), Quota.NONE,
+        partial(decode.load_state, "GetLoadingProgressRequest"),
+        handlers.loading_progress, _of_reply(encode.loading_progress),
+    ),
+    Call(
+        "GetLoadState", needs("GetLoadState", "collection"), Quota.NONE,
+        partial(decode.load_state, "GetLoadStateRequest"),
+        handlers.load_state, lambda request, reply: encode.load_state(reply.state),
+    ),
+)  # fmt: skip
+
+_PARTITIONS: Final = (
+    Call(
+        "CreatePartition", needs("CreatePartition", "collection"), Quota.PARTITION,
+        partial(decode.partition, "CreatePartitionRequest"),
+        lambda frontend, request: frontend.create_partition(request), _done, mutates=True,
+    ),
+    Call(
+        "DropPartition", needs("DropPartition", "collection"), Quota.PARTITION,
+        partial(decode.partition, "DropPartitionRequest"),
+        lambda frontend, request: frontend.drop_partition(request), _done, mutates=True,
+    ),
+    Call(
+        "HasPartition", needs("HasPartition", "collection"), Quota.NONE,
+        partial(decode.partition, "HasPartitionRequest"),
+        handlers.has_partition, _of_reply(encode.truth),
+    ),
+    Call(
+        "ShowPartitions", needs("ShowPartitions", "collection"), Quota.NONE, decode.show_partitions,
+        lambda frontend, request: frontend.list_partitions(request[0]),
+        lambda request, reply: encode.partitions(reply, request[1]),
+    ),
+    Call(
+        "LoadPartitions", needs("Load", "collection"), Quota.PARTITION, decode.load_partitions,
+        lambda frontend, request: frontend.load(request), _done, mutates=True,
+    ),
+    Call(
+        "ReleasePartitions", needs("Release", "collection"), Quota.PARTITION, decode.release_partitions,
+        lambda frontend, request: frontend.release(request), _done, mutates=True,
+    ),
+    Call(
+        "GetPartitionStatistics", needs("GetStatistics", "collection"), Quota.NONE,
+        partial(decode.partition, "GetPartitionStatisticsRequest"),
+        lambda frontend, request: frontend.partition_row_count(request),
+        _of_reply(encode.statistics, "GetPartitionStatisticsResponse"),
+    ),
+    Call(
+        "CreateAlias", needs("CreateAlias", "collection"), Quota.COLLECTION,
+        partial(decode.alias, "CreateAliasRequest"),
+        lambda frontend, request: frontend.create_alias(request), _done, mutates=True,
+    ),
+    Call(
+        "AlterAlias", needs("CreateAlias", "collection", "alias"), Quota.COLLECTION,
+        partial(decode.alias, "AlterAliasRequest"),
+        lambda frontend, request: frontend.alter_alias(request), _done, mutates=True,
+    ),
+    Call(
+        "DropAlias", needs("DropAlias", "alias"), Quota.COLLECTION, partial(decode.alias, "DropAliasRequest"),
+        lambda frontend, request: frontend.drop_alias(request), _done, mutates=True,
+    ),
+    Call(
+        "DescribeAlias", needs("DescribeAlias", "alias"), Quota.NONE, partial(decode.alias, "DescribeAliasRequest"),
+        lambda frontend, request: frontend.describe_alias(request), _of_reply(encode.alias),
+    ),
+    Call(
+        "ListAliases", needs("ListAliases", "collection"), Quota.NONE, _collection("ListAliasesRequest"),
+        lambda frontend, request: frontend.list_aliases(request),
+        lambda request, reply: encode.aliases(request.database or DEFAULT_DATABASE, request.collection, reply),
+    ),
+    Call(
+        "CreateDatabase", needs("CreateDatabase"), Quota.DATABASE, _own_database("CreateDatabaseRequest"),
+        lambda frontend, request: frontend.create_database(request), _done, mutates=True,
+    ),
+    Call(
+        "DropDatabase", needs("DropDatabase"), Quota.DATABASE, _own_database("DropDatabaseRequest"),
+        lambda frontend, request: frontend.drop_database(request), _done, mutates=True,
+    ),
+    Call(
+        "AlterDatabase", needs("AlterDatabase"), Quota.DATABASE, _own_database("AlterDatabaseRequest"),
+        lambda frontend, request: frontend.alter_database(request), _done, mutates=True,
+    ),
+    Call(
+        "DescribeDatabase", needs("DescribeDatabase"), Quota.NONE, partial(decode.database, "DescribeDatabaseRequest"),
+        lambda frontend, request: frontend.describe_database(request), _of_reply(encode.database),
+    ),
+    Call(
+        "ListDatabases", ANYBODY, Quota.NONE, decode.list_databases,
+        lambda frontend, request: frontend.list_databases(), _of_reply(encode.databases), seen=seen_databases,
+    ),
+)  # fmt: skip
+
+_INDEXES: Final = (
+    Call(
+        "CreateIndex", needs("CreateIndex", "collection"), Quota.INDEX, decode.create_index,
+        lambda frontend, request: frontend.create_index(request), _done, mutates=True,
+    ),
+    Call(
+        "AlterIndex", needs("CreateIndex", "collection"), Quota.INDEX, decode.alter_index,
+        lambda frontend, request: frontend.alter_collection(request), _done, mutates=True,
+    ),
+    Call(
+        "DropIndex", needs("DropIndex", "collection"), Quota.INDEX, partial(decode.index, "DropIndexRequest"),
+        lambda frontend, request: frontend.drop_index(request), _done, mutates=True,
+    ),
+    Call(
+        "DescribeIndex", needs("IndexDetail", "collection"), Quota.NONE, partial(decode.index, "DescribeIndexRequest"),
+        lambda frontend, request: frontend.describe_index(request),
+        _of_reply(encode.indexes, "DescribeIndexResponse"),
+    ),
+    Call(
+        "GetIndexStatistics", needs("IndexDetail", "collection"), Quota.NONE,
+        partial(decode.index, "GetIndexStatisticsRequest"),
+        lambda frontend, request: frontend.describe_index(request),
+        _of_reply(encode.indexes, "GetIndexStatisticsResponse"),
+    ),
+    Call(
+        "GetIndexState", needs("IndexDetail", "collection"), Quota.NONE, partial(decode.index, "GetIndexStateRequest"),
+        handlers.some_indexes, _of_reply(encode.index_state),
+    ),
+    Call(
+        "GetIndexBuildProgress", needs("IndexDetail", "collection"), Quota.NONE,
+        partial(decode.index, "GetIndexBuildProgressRequest"),
+        handlers.some_indexes, _of_reply(encode.index_progress),
+    ),
+)  # fmt: skip
+
+_RESOURCE_GROUPS: Final = (
+    Call(
+        "GetReplicas", needs("DescribeCollection", "collection"), Quota.NONE, resource_groups.replicas_of,
+        lambda frontend, request: frontend.replicas(request), _of_reply(resource_groups.replicas),
+    ),
+    Call(
+        "CreateResourceGroup", needs("CreateResourceGroup"), Quota.NONE, resource_groups.create,
+        lambda frontend, request: frontend.create_resource_group(request), _done, mutates=True,
+    ),
+    Call(
+        "UpdateResourceGroups", needs("UpdateResourceGroups"), Quota.NONE, resource_groups.update,
+        lambda frontend, request: frontend.update_resource_groups(request), _done, mutates=True,
+    ),
+    Call(
+        "DropResourceGroup", needs("DropResourceGroup"), Quota.NONE,
+        partial(resource_groups.one, "DropResourceGroupRequest"),
+        lambda frontend, request: frontend.drop_resource_group(request), _done, mutates=True,
+    ),
+    Call(
+        "DescribeResourceGroup", needs("DescribeResourceGroup"), Quota.NONE,
+        partial(resource_groups.one, "DescribeResourceGroupRequest"),
+        lambda frontend, request: frontend.describe_resource_group(request), _of_reply(resource_groups.description),
+    ),
+    Call(
+        "ListResourceGroups", needs("ListResourceGroups"), Quota.NONE, decode.nothing,
+        lambda frontend, request: frontend.list_resource_groups(), _of_reply(resource_groups.names),
+    ),
+    Call(
+        "TransferNode", needs("TransferNode"), Quota.NONE, resource_groups.transfer_nodes,
+        lambda frontend, request: frontend.transfer_nodes(request), _done, mutates=True,
+    ),
+    Call(
+        "TransferReplica", needs("TransferReplica", "collection"), Quota.NONE, resource_groups.transfer_replicas,
+        lambda frontend, request: frontend.transfer_replicas(request), _done, mutates=True,
+    ),
+)  # fmt: skip
+
+_DATA: Final = (
+    Call(
+        "Insert", needs("Insert", "collection"), Quota.INSERT, decode_data.insert,
+        lambda frontend, request: frontend.insert(request), _of_reply(encode_data.mutation),
+        mutates=True, refuse=_refuse_rows,
+    ),
+    Call(
+        "Upsert", needs("Upsert", "collection"), Quota.UPSERT, decode_data.upsert,
+        lambda frontend, request: frontend.upsert(request), _of_reply(encode_data.mutation),
+        mutates=True, refuse=_refuse_rows,
+    ),
+    Call(
+        "Delete", needs("Delete", "collection"), Quota.DELETE, decode_data.delete,
+        lambda frontend, request: frontend.delete(request), _of_reply(encode_data.mutation), mutates=True,
+    ),
+    Call(
+        "Search", needs("Search", "collection"), Quota.SEARCH, search_cache.search,
+        lambda frontend, request: frontend.search(request), _of_reply(encode_data.search),
+    ),
+    Call(
+        "HybridSearch", needs("Search", "collection"), Quota.SEARCH, decode_data.hybrid_search,
+        lambda frontend, request: frontend.hybrid_search(request), _of_reply(encode_data.search),
+    ),
+    Call(
+        "Query", needs("Query", "collection"), Quota.QUERY, decode_data.query,
+        lambda frontend, request: frontend.query(request), _of_reply(encode_data.query),
+    ),
+)  # fmt: skip
+
+_MAINTENANCE: Final = (
+    Call(
+        "Flush", needs("Flush", "collections"), Quota.FLUSH, decode.flush,
+        lambda frontend, request: frontend.flush(request),
+        lambda request, reply: encode.flushed(request.database or DEFAULT_DATABASE, reply), mutates=True,
+    ),
+    Call(
+        "GetFlushState", needs("GetFlushState", "collection"), Quota.NONE, decode.flush_state,
+        lambda frontend, request: frontend.flush_state(request), _of_reply(encode.flush_state),
+    ),
+    Call(
+        "FlushAll", needs("FlushAll"), Quota.FLUSH, decode.flush_all,
+        handlers.flush_all, _of_reply(encode.flushed_all), mutates=True,
+    ),
+    Call(
+        "GetFlushAllState", needs("FlushAll"), Quota.NONE, decode.flush_all_state,
+        handlers.flush_all_state, _of_reply(encode.flush_all_state),
+    ),
+    Call(
+        "ManualCompaction", needs("Compaction", "collection"), Quota.COMPACTION, decode.compact,
+        lambda frontend, request: frontend.compact(request), _of_reply(encode.compaction), mutates=True,
+    ),
+    Call(
+        "GetCompactionState", ANYBODY, Quota.NONE, partial(decode.compaction_id, "GetCompactionStateRequest"),
+        lambda frontend, request: frontend.compaction_state(request), _of_reply(encode.compaction_state),
+    ),
+    Call(
+        "GetCompactionStateWithPlans", ANYBODY, Quota.NONE, decode.compaction_plans, handlers.compaction_plans,
+        _of_reply(encode.compaction_plans),
+    ),
+    Call(
+        "GetPersistentSegmentInfo", needs("GetStatistics", "collection"), Quota.NONE,
+        partial(decode.segments, "GetPersistentSegmentInfoRequest"),
+        lambda frontend, request: frontend.list_segments(request), _of_reply(encode.persistent_segments),
+    ),
+    Call(
+        "GetQuerySegmentInfo", needs("GetStatistics", "collection"), Quota.NONE,
+        partial(decode.segments, "GetQuerySegmentInfoRequest"),
+        handlers.loaded_segments, _of_reply(encode.loaded_segments),
+    ),
+    Call(
+        "Import", needs("Import", "collection"), Quota.IMPORT, imports.files,
+        lambda frontend, request: frontend.begin_import(request), _of_reply(imports.begun), mutates=True,
+    ),
+    Call(
+        "GetImportState", needs("GetImportProgress"), Quota.NONE, imports.job,
+        lambda frontend, request: frontend.import_jobs(request), _of_reply(imports.state),
+    ),
+    Call(
+        "ListImportTasks", needs("ListImport", "collection"), Quota.NONE, imports.jobs,
+        lambda frontend, request: frontend.import_jobs(request), _of_reply(imports.states),
+    ),
+    Call(
+        "Connect", ANYBODY, Quota.NONE, decode.nothing,
+        lambda frontend, request: frontend.allocate_timestamp(), _of_reply(encode.connected),
+    ),
+    Call(
+        "AllocTimestamp", ANYBODY, Quota.NONE, decode.nothing,
+        lambda frontend, request: frontend.allocate_timestamp(), _of_reply(encode.timestamp),
+    ),
+    Call("RunAnalyzer", ANYBODY, Quota.NONE, run_analyzer.request, run_analyzer.analysis, run_analyzer.results),
+    Call("GetVersion", ANYBODY, Quota.NONE, decode.nothing, handlers.nothing, _constant(encode.version)),
+    Call(
+        "CheckHealth", ANYBODY, Quota.NONE, decode.nothing,
+        handlers.health, lambda request, reply: encode.health(*reply),
+    ),
+    Call(
+        "GetMetrics", ANYBODY, Quota.NONE, decode.metrics, handlers.metrics, _of_reply(encode.metrics),
+        refuse=_refuse_metrics, seen=seen_sizes,
+    ),
+    Call(
+        "GetComponentStates", ANYBODY, Quota.NONE, decode.nothing, handlers.nothing, _constant(encode.component_states),
+    ),
+)  # fmt: skip
+
+_SNAPSHOTS: Final = (
+    Call(
+        "CreateSnapshot", needs("CreateSnapshot", "collection"), Quota.NONE, snapshots.created,
+        lambda frontend, request: frontend.create_snapshot(request), _done, mutates=True,
+    ),
+    Call(
+        "DropSnapshot", needs("DropSnapshot", "collection"), Quota.NONE, partial(snapshots.one, "DropSnapshotRequest"),
+        lambda frontend, request: frontend.drop_snapshot(request), _done, mutates=True,
+    ),
+    Call(
+        "DescribeSnapshot", needs("DescribeSnapshot", "collection"), Quota.NONE,
+        partial(snapshots.one, "DescribeSnapshotRequest"), snapshots.describe, _of_reply(snapshots.description),
+    ),
+    Call(
+        "ListSnapshots", needs("ListSnapshots", "collection"), Quota.NONE, snapshots.listed,
+        lambda frontend, request: frontend.list_snapshots(request), _of_reply(snapshots.names),
+    ),
+    Call(
+        "PinSnapshotData", needs("PinSnapshotData"), Quota.NONE, snapshots.pinned,
+        lambda frontend, request: frontend.pin_snapshot(request), _of_reply(snapshots.pin), mutates=True,
+    ),
+    Call(
+        "UnpinSnapshotData", needs("UnpinSnapshotData"), Quota.NONE, snapshots.unpinned,
+        lambda frontend, request: frontend.unpin_snapshot(request), _done, mutates=True,
+    ),
+    Call(
+        "RestoreSnapshot", needs("RestoreSnapshot", "collection", into="new_database"), Quota.NONE, snapshots.restored,
+        lambda frontend, request: frontend.restore_snapshot(request), _of_reply(snapshots.begun), mutates=True,
+    ),
+    Call(
+        "ExportSnapshot", needs("ExportSnapshot"), Quota.NONE, snapshots.exported,
+        lambda frontend, request: frontend.export_snapshot(request), _of_reply(snapshots.begun_export), mutates=True,
+    ),
+    Call(
+        "GetExportSnapshotState", needs("ExportSnapshot"), Quota.NONE, snapshots.export_job,
+        lambda frontend, request: frontend.snapshot_export(request), _of_reply(snapshots.export_state),
+    ),
+    Call(
+        "RestoreExternalSnapshot", needs("RestoreExternalSnapshot"), Quota.NONE, snapshots.restored_external,
+        lambda frontend, request: frontend.restore_external_snapshot(request), _of_reply(snapshots.begun_external),
+        mutates=True,
+    ),
+    Call(
+        "GetRestoreSnapshotState", ANYBODY, Quota.NONE, snapshots.job,
+        lambda frontend, request: frontend.snapshot_restores(request), _of_reply(snapshots.state),
+    ),
+    Call(
+        "ListRestoreSnapshotJobs", needs("RestoreSnapshot", "collection"), Quota.NONE, snapshots.jobs,
+        lambda frontend, request: frontend.snapshot_restores(request), _of_reply(snapshots.states),
+    ),
+)  # fmt: skip
+
+_ACCESS: Final = (
+    Call(
+        "CreateCredential", needs("CreateOwnership"), Quota.NONE, rbac.new_user,
+        lambda frontend, request: frontend.create_user(request), _done, mutates=True,
+        refuse=partial(rbac.refused, 0, 29),
+    ),
+    Call(
+        "UpdateCredential", needs("UpdateUser", "user"), Quota.NONE, rbac.changed_user,
+        lambda frontend, request: frontend.update_user(request), _done, mutates=True,
+        refuse=partial(rbac.refused, 0, 30),
+    ),
+    Call("ListCredUsers", needs("SelectOwnership"), Quota.NONE, decode.nothing, _policy, _of_reply(rbac.user_names)),
+    Call("SelectUser", needs("SelectUser", "user"), Quota.NONE, rbac.user, _policy, rbac.users),
+    Call("SelectRole", needs("SelectOwnership"), Quota.NONE, rbac.role, _policy, rbac.roles),
+    Call(
+        "SelectGrant", needs("SelectOwnership"), Quota.NONE, rbac.grant_question,
+        rbac.find_grants, _of_reply(rbac.grants), refuse=partial(rbac.refused, 1, 42),
+    ),
+    Call(
+        "ListPrivilegeGroups", needs("ListPrivilegeGroups"), Quota.NONE, decode.nothing,
+        _policy, _of_reply(rbac.groups),
+    ),
+    Call("BackupRBAC", needs("BackupRBAC"), Quota.NONE, decode.nothing, _policy, _of_reply(rbac.backup)),
+    _policy_change("DeleteCredential", "DropOwnership", rbac.dropped_user, 31),
+    _policy_change("CreateRole", "CreateOwnership", rbac.new_role, 35),
+    _policy_change("AlterRole", "CreateOwnership", rbac.described_role, 1),
+    _policy_change("DropRole", "DropOwnership", rbac.dropped_role, 36),
+    _policy_change("OperateUserRole", "ManageOwnership", rbac.user_role, 37),
+    _policy_change("OperatePrivilege", "ManageOwnership", rbac.changed_grant, 41, rbac.granted_by),
+    _policy_change("OperatePrivilegeV2", "ManageOwnership", rbac.changed_wide_grant, 41, rbac.granted_by),
+    _policy_change("CreatePrivilegeGroup", "CreatePrivilegeGroup", rbac.new_group, 58),
+    _policy_change("DropPrivilegeGroup", "DropPrivilegeGroup", rbac.dropped_group, 59),
+    _policy_change("OperatePrivilegeGroup", "OperatePrivilegeGroup", rbac.changed_group, 61),
+    _policy_change("RestoreRBAC", "RestoreRBAC", rbac.restore, 1),
+)  # fmt: skip
+
+_UNSERVED: Final = (
+    ("ListIndexedSegment", ANYBODY, Quota.NONE),
+    ("DescribeSegmentIndexData", ANYBODY, Quota.NONE),
+    ("CalcDistance", ANYBODY, Quota.NONE),
+    ("LoadBalance", needs("LoadBalance"), Quota.NONE),
+    ("RegisterLink", ANYBODY, Quota.NONE),
+    ("ReplicateMessage", ANYBODY, Quota.NONE),
+    ("UpdateReplicateConfiguration", needs("UpdateReplicateConfiguration"), Quota.NONE),
+    ("GetReplicateConfiguration", needs("GetReplicateConfiguration"), Quota.NONE),
+    ("AddFileResource", needs("AddFileResource"), Quota.NONE),
+    ("RemoveFileResource", needs("RemoveFileResource"), Quota.NONE),
+    ("ListFileResources", needs("ListFileResources"), Quota.NONE),
+)
+"""Calls of 2.6 that are refused for now: name, need, quota."""
+
+ABSENT: Final = frozenset(
+    {
+        # no response type that carries a Status, or streams
+        "Dummy", "GetReplicateInfo", "CreateReplicateStream", "DumpMessages",
+        # a 2.6 server has no handler for them
+        "AddUserTags", "DeleteUserTags", "GetUserTags", "ListUsersWithTag", "CreateRowPolicy",
+        "DropRowPolicy", "ListRowPolicies",
+    }
+)  # fmt: skip
+"""Calls of the 2.6 protocol that are answered UNIMPLEMENTED, as all calls of later ones are that are not in `CALLS`."""
+
+
+def _unserved(name: str, need: Need, quota: Quota) -> Call:
+    async def refuse(frontend: Frontend, request: Any) -> None:
+        raise UnsupportedError(name)
+
+    return Call(name, need, quota, decode.nothing, refuse, _done, is_served=False)
+
+
+CALLS: Final[Mapping[str, Call]] = {
+    call.name: call
+    for call in (
+        *_COLLECTIONS,
+        *_PARTITIONS,
+        *_INDEXES,
+        *_RESOURCE_GROUPS,
+        *_DATA,
+        *_MAINTENANCE,
+        *_SNAPSHOTS,
+        *_ACCESS,
+        *(_unserved(*row) for row in _UNSERVED),
+    )
+}
+"""Every call this server answers, by name."""

@@ -1,0 +1,97 @@
+"""Backups and restores over HTTP: `POST /elanus/<call>`, one path for each call of `nodes.backup_contracts.Backups`.
+
+Requests and answers are MessagePack. Whatever comes is checked against the call's types before anything is done. An
+error of the call is an answer with status 409: the names of its class, the most special first, and the message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from elanus.base.errors import ElanusError
+from elanus.base.runtime.interfaces import Doors
+from elanus.http.application import HttpRequest, HttpResponse
+from elanus.http.headers import Headers
+from elanus.model.errors import BadParameterError, CallerError
+from elanus.nodes.protocols.backup import Backups, NewFile, NewPart, PieceRequest, Restoration, RestoreRequest
+from elanus.nodes.protocols.codec import encode_error
+from elanus.quotas.rates import Quota
+from elanus.wire.auth.credentials import caller_of
+from elanus.wire.auth.required_privileges import Need, needs
+from elanus.wire.dispatch import Calls
+from elanus.wire.rest.origin_check import refusal
+from elanus.wire.rpc_spec import Call
+
+PREFIX: Final = "/elanus/"
+REFUSED: Final = 409
+_HEADERS: Final[Headers] = ((b"content-type", b"application/msgpack"), (b"x-content-type-options", b"nosniff"))
+_BACKUP: Final = needs("BackupStore")
+_RESTORE: Final = needs("RestoreStore")
+
+
+class _Path(NamedTuple):
+    """What a call needs, and what its one argument is; None: it has none."""
+
+    need: Need
+    argument: Any
+
+
+PATHS: Final[Mapping[str, _Path]] = {
+    "take_moment": _Path(_BACKUP, None),
+    "keep_moment": _Path(_BACKUP, int),
+    "end_moment": _Path(_BACKUP, int),
+    "read_piece": _Path(_BACKUP, PieceRequest),
+    "begin_restore": _Path(_RESTORE, RestoreRequest),
+    "keep_restore": _Path(_RESTORE, int),
+    "end_restore": _Path(_RESTORE, int),
+    "write_part": _Path(_RESTORE, NewPart),
+    "write_file": _Path(_RESTORE, NewFile),
+    "finish_restore": _Path(_RESTORE, Restoration),
+}
+
+
+class BackupFront:
+    """Answers these paths."""
+
+    def __init__(self, doors: Doors, calls: Calls, backups: Backups, allowed: frozenset[str]) -> None:
+        """`allowed`: see `rest.guard`."""
+        self._clock = doors.clock
+        self._calls = calls
+        self._allowed = allowed
+        self._rows = {name: _row(name, path, getattr(backups, name)) for name, path in PATHS.items()}
+
+    async def respond(self, request: HttpRequest) -> HttpResponse:
+        """The answer to one request below `PREFIX`."""
+        row = self._rows.get(request.target.removeprefix(PREFIX))
+        if row is None or request.method != "POST":
+            return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
+        try:
+            reason = refusal(dict(request.headers), request.peer, self._allowed)
+            if reason:
+                raise CallerError(reason)
+            argument = row.decode(request.body, "")
+            sender = caller_of(request.headers, request.peer, self._clock.monotonic_s())
+            return HttpResponse(200, _HEADERS, row.encode(argument, await self._calls.make(sender, row, argument)))
+        except CallerError as error:
+            return HttpResponse(403, _HEADERS, encode_error(error))
+        except ElanusError as error:
+            return HttpResponse(REFUSED, _HEADERS, encode_error(error))
+
+
+def _row(name: str, path: _Path, method: Callable[..., Awaitable[Any]]) -> Call:
+    """The call as one of the table."""
+    decoder = msgspec.msgpack.Decoder(path.argument)
+
+    def decode(data: bytes, database: str) -> Any:
+        try:
+            return decoder.decode(data)
+        except (msgspec.MsgspecError, RecursionError) as error:
+            raise BadParameterError(f"{name}: {error}") from error
+
+    async def handle(_: Any, request: Any) -> Any:
+        return await (method() if path.argument is None else method(request))
+
+    return Call(name, path.need, Quota.NONE, decode, handle, lambda _, reply: msgspec.msgpack.encode(reply))

@@ -1,0 +1,33 @@
+"""A server's certificate as gRPC's own server takes it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import grpc
+
+from elanus.wire.serving.certificates import Certificates, Loaded
+
+
+def credentials_of(certificates: Certificates) -> Any:
+    """They follow the files: gRPC asks for news, on a thread of its own, before each handshake."""
+    known = certificates.current
+
+    def news() -> Any:
+        nonlocal known
+        if certificates.current is known:
+            return None
+        known = certificates.current
+        return _configuration(known)
+
+    return grpc.dynamic_ssl_server_credentials(_configuration(known), news, bool(known.authority))
+
+
+def subject_of(context: Any) -> str:
+    """Of the certificate that the caller showed; empty: none."""
+    (subject,) = context.auth_context().get("x509_subject", (b"",))
+    return str(subject, "latin-1")
+
+
+def _configuration(loaded: Loaded) -> Any:
+    return grpc.ssl_server_certificate_configuration([(loaded.key, loaded.certificate)], loaded.authority or None)

@@ -1,0 +1,148 @@
+"""Milvus's API by gRPC's own server: for who needs gRPC exactly as its library speaks it. No REST.
+
+Unknown methods end with gRPC's UNIMPLEMENTED, bytes that are no request with INTERNAL, oversized messages with
+RESOURCE_EXHAUSTED. The latter are received up to `RECEIVED_BYTES_MAX`, so that the refusal can say what to do; beyond
+it gRPC itself refuses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+import grpc
+import grpc.aio
+
+from elanus.base.limits import REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.caller import Caller
+from elanus.model.errors import CallerError
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.wire.dispatch import Calls, Gate, Observe, Report, too_large
+from elanus.wire.proto.messages import SERVICE
+from elanus.wire.rpc_table import CALLS
+from elanus.wire.serving.addresses import socket_path, taken
+from elanus.wire.serving.certificates import Certificates
+from elanus.wire.serving.grpc_credentials import credentials_of, subject_of
+from elanus.wire.serving.health import CHECK, WATCH, Health
+
+CONCURRENT_CALLS_MAX: Final = 16384
+RECEIVED_BYTES_MAX: Final = 4 * REQUEST_BYTES_MAX
+CONNECTION_GRACE_MS: Final = 600_000
+_OPTIONS: Final = (
+    ("grpc.max_receive_message_length", RECEIVED_BYTES_MAX),
+    ("grpc.max_send_message_length", RESPONSE_BYTES_MAX),
+    ("grpc.so_reuseport", 0),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.min_recv_ping_interval_without_data_ms", 5000),
+    ("grpc.http2.max_ping_strikes", 0),
+)
+
+
+class GrpcServer:
+    """One server over one `Frontend`. Start once, stop once."""
+
+    def __init__(
+        self, frontend: Frontend, doors: Doors, *, report: Report, observe: Observe, connection_age_s_max: float = 0.0
+    ) -> None:
+        """`connection_age_s_max`: a connection of about that age (within a tenth) is asked to end after its calls, so
+        that clients behind a balancer of TCP connections spread anew over the servers there are; 0: never."""
+        self._server: Any = None
+        self._connection_age_s_max = connection_age_s_max
+        self._doors = doors
+        self._health = Health()
+        self._credentials: Any = None
+        self._calls = Calls(frontend, doors, report=report, observe=observe)
+        self._handlers: dict[str, Any] = {
+            f"/{SERVICE}/{name}": grpc.unary_unary_rpc_method_handler(partial(self._answer, name))
+            for name in self._calls.names
+        }
+        self._handlers[CHECK] = grpc.unary_unary_rpc_method_handler(self._health.check)
+        self._handlers[WATCH] = grpc.unary_stream_rpc_method_handler(self._watch)
+
+    def encrypt(self, certificates: Certificates) -> None:
+        """Take TLS alone, except on Unix sockets. Before `start`."""
+        self._credentials = credentials_of(certificates)
+
+    def control_access(self, gate: Gate) -> None:
+        """Let nobody call who does not pass here. To be said before the start."""
+        self._calls.gate = gate
+
+    async def start(self, addresses: Sequence[str]) -> tuple[int, ...]:
+        """Listen on `host:port` and `unix:/path` addresses; gives the bound ports (1 for a path).
+
+        InUseError when an address is taken; then nothing is served.
+        """
+        options = [*_OPTIONS]
+        if self._connection_age_s_max:
+            options.append(("grpc.max_connection_age_ms", int(self._connection_age_s_max * 1000)))
+            options.append(("grpc.max_connection_age_grace_ms", CONNECTION_GRACE_MS))
+        server = grpc.aio.server(options=options, maximum_concurrent_rpcs=CONCURRENT_CALLS_MAX)
+        server.add_generic_rpc_handlers((_Dispatch(self._handlers),))
+        ports = tuple(_bind(server, address, self._credentials) for address in addresses)
+        self._server = server
+        await server.start()
+        return ports
+
+    async def stop(self, grace_s: float) -> None:
+        """Refuse new calls, let those in flight end within `grace_s`, then cut the rest off. Writes that run on
+        without their client are waited for as long."""
+        self._health.stopping.set()
+        if self._server is None:
+            return
+        end_s = self._doors.clock.monotonic_s() + grace_s
+        await self._server.stop(grace_s)
+        await self._calls.finish(end_s - self._doors.clock.monotonic_s())
+
+    async def _answer(self, name: str, data: bytes, context: Any) -> bytes:
+        """When the client cancels or hangs up, gRPC cancels this; what changes something runs to its end."""
+        if len(data) > REQUEST_BYTES_MAX:
+            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, too_large(len(data)))
+        answering = self._calls.answer(name, data, self._caller(context))
+        try:
+            response = await (self._calls.to_its_end(name, answering) if CALLS[name].mutates else answering)
+        except CallerError as error:
+            await context.abort(grpc.StatusCode[error.grpc_status], error.message)
+            raise AssertionError("abort raises") from error
+        if response is None:
+            await context.abort(grpc.StatusCode.INTERNAL, "the request cannot be parsed")
+            raise AssertionError("abort raises")
+        return response
+
+    def _caller(self, context: Any) -> Caller:
+        sent = dict(context.invocation_metadata() or ())
+        remaining_s = context.time_remaining()
+        return Caller(
+            database=str(sent.get("dbname", "")),
+            authorization=str(sent.get("authorization", "")),
+            address=context.peer(),
+            certificate=subject_of(context) if self._credentials else "",
+            deadline_s=inf if remaining_s is None else self._doors.clock.monotonic_s() + remaining_s,
+        )
+
+    async def _watch(self, data: bytes, context: Any) -> AsyncIterator[bytes]:
+        async for state in self._health.watch(data, context):
+            yield state
+
+
+class _Dispatch(grpc.GenericRpcHandler):
+    """Finds the handler of a call by its path; None makes gRPC answer UNIMPLEMENTED."""
+
+    def __init__(self, handlers: dict[str, Any]) -> None:
+        self._handlers = handlers
+
+    def service(self, handler_call_details: Any) -> Any:
+        return self._handlers.get(handler_call_details.method)
+
+
+def _bind(server: Any, address: str, credentials: Any) -> int:
+    is_encrypted = not socket_path(address) and credentials is not None
+    try:
+        port = int(server.add_secure_port(address, credentials) if is_encrypted else server.add_insecure_port(address))
+    except RuntimeError as error:
+        raise taken(address) from error
+    if not port:
+        raise taken(address)
+    return port

@@ -1,0 +1,113 @@
+"""Milvus's API on one port: gRPC and REST, by the server of `elanus.http`."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from elanus import __version__
+from elanus.base.limits import REQUEST_BYTES_MAX
+from elanus.base.runtime.interfaces import Doors
+from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
+from elanus.http.grpc import Status
+from elanus.http.limits import HttpLimits
+from elanus.http.server import Server
+from elanus.model.errors import CallerError
+from elanus.nodes.protocols.backup import Backups
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.wire.auth.credentials import caller_of
+from elanus.wire.dispatch import Calls, Gate, Observe, Report, too_large
+from elanus.wire.proto.messages import SERVICE
+from elanus.wire.rest.dispatch import RestFront
+from elanus.wire.rpc_table import CALLS
+from elanus.wire.serving.addresses import socket_path, taken
+from elanus.wire.serving.backup_http import PREFIX, BackupFront
+from elanus.wire.serving.certificates import Certificates
+from elanus.wire.serving.health import CHECK, WATCH, Health
+
+
+class HttpServer:
+    """As `GrpcServer`, with REST beside it. Start once, stop once."""
+
+    def __init__(
+        self,
+        frontend: Frontend,
+        doors: Doors,
+        *,
+        report: Report,
+        observe: Observe,
+        connection_age_s_max: float = 0.0,
+        web_origins: frozenset[str] = frozenset(),
+    ) -> None:
+        """`connection_age_s_max`: as for `GrpcServer`. `web_origins`: see `rest.guard`."""
+        self._doors = doors
+        self._calls = Calls(frontend, doors, report=report, observe=observe)
+        self._connection_age_s_max = connection_age_s_max
+        self._health = Health()
+        self._tls: Callable[[], ssl.SSLContext] | None = None
+        methods = {
+            f"/{SERVICE}/{name}".encode(): Method(partial(self._answer, name), runs_to_end=CALLS[name].mutates)
+            for name in self._calls.names
+        }
+        methods[CHECK.encode()] = Method(self._health.check)
+        methods[WATCH.encode()] = Method(stream=self._health.watch)
+        rest = RestFront(doors, self._calls, version=__version__, allowed=web_origins)
+        limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large)
+        self._rest = rest
+        self._backups: BackupFront | None = None
+        self._allowed = web_origins
+        self._server = Server(Site(methods, self._respond), report=report, limits=limits)
+
+    def encrypt(self, certificates: Certificates) -> None:
+        """Take TLS alone, except on Unix sockets. Before `start`."""
+        self._tls = lambda: certificates.current.context
+
+    def control_access(self, gate: Gate) -> None:
+        """Let nobody call who does not pass here. To be said before the start."""
+        self._calls.gate = gate
+
+    def offer_backups(self, backups: Backups) -> None:
+        """Serve `elanus backup` and `elanus restore`, too. Before `start`."""
+        self._backups = BackupFront(self._doors, self._calls, backups, self._allowed)
+
+    async def _respond(self, request: HttpRequest) -> HttpResponse:
+        """The answer to what is not gRPC."""
+        if self._backups is not None and request.target.startswith(PREFIX):
+            return await self._backups.respond(request)
+        return await self._rest.respond(request)
+
+    async def start(self, addresses: Sequence[str], *, shares_port: bool = False) -> tuple[int, ...]:
+        """Listen on `host:port` and `unix:/path` addresses; gives the bound ports (1 for a path). `shares_port`: on
+        ports on which other processes listen, too. InUseError."""
+        self._server.tell_time(lambda: self._doors.clock.now_ms() / 1000)
+        if self._connection_age_s_max:
+            self._server.limit_age(self._connection_age_s_max, self._doors.random.uniform)
+        return tuple([await self._listen(address, shares_port) for address in addresses])
+
+    async def _listen(self, address: str, shares_port: bool) -> int:
+        path = socket_path(address)
+        try:
+            if path:
+                await self._server.listen_at(path)
+                return 1
+            host, _, port = address.rpartition(":")
+            host = host.strip("[]")
+            return await self._server.listen(host, int(port), tls=self._tls, shares_port=shares_port)
+        except OSError as error:
+            raise taken(address) from error
+
+    async def stop(self, grace_s: float) -> None:
+        """Refuse new calls, let those in flight end within `grace_s`, then cut the rest off."""
+        self._health.stopping.set()
+        await self._server.stop(grace_s)
+
+    async def _answer(self, name: str, data: bytes, call: GrpcCall) -> bytes:
+        caller = caller_of(call.headers, call.peer, self._doors.clock.monotonic_s())
+        try:
+            response = await self._calls.answer(name, data, caller)
+        except CallerError as error:
+            raise GrpcError(Status[error.grpc_status], error.message) from error
+        if response is None:
+            raise GrpcError(Status.INTERNAL, "the request cannot be parsed")
+        return response

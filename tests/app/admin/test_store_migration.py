@@ -1,0 +1,148 @@
+"""Stores in memory are moved from any kind of log to any other."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from elanus.app.admin.store_migration import Stores, TransferError, transfer
+from elanus.app.server.cluster_id import MovedError, settle_log
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.catalog import fetch, fetch_channel
+from elanus.meta.memory import open_memory
+from elanus.meta.records import (
+    CLUSTER,
+    CatalogRecord,
+    Cluster,
+    Manifest,
+    Pchannel,
+    ReplayFrom,
+    ShardPointer,
+    TimestampBound,
+    encode,
+    shard_key,
+)
+from elanus.meta.store import Put
+from elanus.model.channel import ORIGIN, Position, pchannel_name, vchannel_name
+from elanus.model.wal_records import WriteRecord
+from elanus.objects import paths
+from elanus.objects.checksums import write_file
+from elanus.objects.memory import MemoryObjectStore
+from elanus.objects.store import ObjectStore
+from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
+from elanus.testing.fakes.virtual_time import run
+from elanus.wal.local.log import FileLog
+from elanus.wal.log import Log, SharedLog
+from elanus.wal.mq.log import BrokerLog
+from elanus.wal.object_store.log import ObjectLog
+from elanus.wal.records import encode_record
+
+PCHANNEL = pchannel_name(0)
+SHARD = vchannel_name(PCHANNEL, 7, 0)
+TERM, RECORDS = 3, 6
+
+
+def broker_log(doors: Doors, _: ObjectStore) -> Log:
+    return BrokerLog(doors, HostileBroker(doors, StoredTopics(), Trouble(copies=0.3, delay_s=0.003)))
+
+
+def file_log(doors: Doors, _: ObjectStore) -> Log:
+    return FileLog(doors, f"/{doors.random.token()}/wal")
+
+
+KINDS: dict[str, tuple[str, Callable[[Doors, ObjectStore], Log]]] = {
+    "": ("", file_log),
+    "objects": ("store://", ObjectLog),
+    "broker": ("kafka://broker/prefix", broker_log),
+}
+
+
+def empty(doors: Doors, kind: str) -> Stores:
+    """Nothing yet, with such a log."""
+    objects = MemoryObjectStore()
+    url, make = KINDS[kind]
+    return Stores(f"a store on {kind or 'files'}", open_memory(doors), objects, make(doors, objects), url)
+
+
+async def filled(doors: Doors, kind: str, flushed: int = RECORDS) -> Stores:
+    """A stopped store, whose manifest covers so many records of the log."""
+    store = empty(doors, kind)
+
+    async def confirmed() -> None: ...
+
+    writer = await store.log.open(PCHANNEL, TERM, ORIGIN, confirmed)
+    for number in range(RECORDS):
+        await writer.append([encode_record(WriteRecord(SHARD, 1000 + number, 0))])
+    through = Position(TERM, flushed - 1, 0)
+    manifest = Manifest(vchannel=SHARD, collection_id=7, version=0, token="ab", term=TERM, flushed_through=through)
+    file = await write_file(doors, store.objects, paths.manifest(7, SHARD, 0, "ab"), encode(manifest))
+    records: list[CatalogRecord] = [Cluster(cluster_id="old"), TimestampBound(value=2000)]
+    records += [Pchannel(name=PCHANNEL, term=TERM), ReplayFrom(name=PCHANNEL)]
+    records.append(
+        ShardPointer(vchannel=SHARD, collection_id=7, version=0, token="ab", file=file, flushed_through=through)
+    )
+    await store.meta.transact((), tuple(Put(record.key, encode(record)) for record in records))
+    return store
+
+
+@pytest.mark.parametrize("target_kind", KINDS)
+@pytest.mark.parametrize("source_kind", KINDS)
+def test_a_store_goes_on_with_the_other_log(source_kind: str, target_kind: str) -> None:
+    async def main(doors: Doors) -> None:
+        source, target = await filled(doors, source_kind), empty(doors, target_kind)
+        await transfer(doors, source, target, str)
+        channel = await fetch_channel(target.meta, PCHANNEL)
+        assert channel is not None and channel.owner.record.term > TERM
+
+        async def confirmed() -> None: ...
+
+        replay_from = channel.replay_from.record.position
+        for term in range(channel.owner.record.term + 1, channel.owner.record.term + 4):
+            await target.log.open(PCHANNEL, term, replay_from, confirmed)
+        assert [one async for one in target.log.read(PCHANNEL, replay_from)] == []
+        assert await fetch(target.meta, ShardPointer, shard_key(SHARD)) is not None
+        with pytest.raises(TransferError, match="complete already"):
+            await transfer(doors, source, target, str)
+        if target.log_url:
+            await settle_log(target.meta, target.log_url)
+            with pytest.raises(MovedError, match=target.log_url):
+                await settle_log(target.meta, "pulsar://broker/public/default/prefix")
+
+    run(main)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_what_is_not_flushed_stays(kind: str) -> None:
+    async def main(doors: Doors) -> None:
+        target = empty(doors, "objects")
+        with pytest.raises(TransferError, match="2 records of elanus-dml_0 are not flushed"):
+            await transfer(doors, await filled(doors, kind, RECORDS - 2), target, str)
+        assert await fetch(target.meta, Cluster, CLUSTER) is None
+
+    run(main)
+
+
+def test_topics_of_others_are_left_alone() -> None:
+    async def main(doors: Doors) -> None:
+        theirs = await filled(doors, "broker")
+        target = replace(empty(doors, "broker"), log=theirs.log)
+        assert isinstance(target.log, SharedLog)
+        with pytest.raises(TransferError, match="kafka://broker/prefix holds a log already"):
+            await transfer(doors, await filled(doors, ""), target, str)
+        assert await target.log.extent(PCHANNEL) == (TERM, ORIGIN), "nobody took their log over"
+
+    run(main)
+
+
+def test_a_cluster_keeps_the_log_that_it_began_with() -> None:
+    async def main(doors: Doors) -> None:
+        meta = open_memory(doors)
+        await settle_log(meta, "kafka://one:9092/prod")
+        await settle_log(meta, "kafka://two:9092,three:9092/prod")
+        for other in ("store://", "kafka://one:9092/test", "pulsar://one:9092/public/default/prod"):
+            with pytest.raises(MovedError, match="start with `--wal kafka://one:9092/prod`"):
+                await settle_log(meta, other)
+
+    run(main)

@@ -1,0 +1,74 @@
+"""What the settings of models come to: addresses, keys, and refusals that show no key."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from elanus.app.config.models import ModelSettings
+from elanus.base.addresses import parse_address
+from elanus.model.errors import RequestError
+from tests.support.servers import DrillServer, StartRefusedError
+
+SECRET = "sk-nobody-may-read-this"
+
+
+def test_addresses_are_origins() -> None:
+    settings = ModelSettings(addresses="http://127.0.0.1:8080, HTTPS://Gateway.Example.org:443/,http://[::1]:80")
+    allowance = settings.allowance({})
+    assert allowance.origins == {"http://127.0.0.1:8080", "https://gateway.example.org", "http://[::1]"}
+    assert allowance.named_address("https://gateway.example.org/v1?x=1").url == "https://gateway.example.org/v1?x=1"
+    for other in ("http://gateway.example.org", "https://gateway.example.org:8443", "https://gateway.example.org.a.b"):
+        with pytest.raises(RequestError, match="may not be called"):
+            allowance.named_address(other)
+    with pytest.raises(ValueError, match="a path changes nothing"):
+        ModelSettings(addresses="http://a/v1").allowance({})
+
+
+@pytest.mark.parametrize(
+    "text", ["", "a.b", "ftp://a", "http://", "http://a:b", "http://u:p@a", "http://a\\@b", "http://a b"]
+)
+def test_what_is_no_address(text: str) -> None:
+    with pytest.raises(ValueError, match=r"."):
+        parse_address(text)
+
+
+def test_the_file_goes_before_the_environment(tmp_path: Path) -> None:
+    file = tmp_path / "keys.toml"
+    file.write_text(f'[openai]\napikey = "{SECRET}"\n[team]\napikey = "other"\n')
+    allowance = ModelSettings(keys_file=str(file)).allowance(
+        {"MILVUS_OPENAI_API_KEY": "x", "MILVUSAI_COHERE_API_KEY": "y"}
+    )
+    assert allowance.key("openai", "", {"apikey": "MILVUS_OPENAI_API_KEY"}) == {"apikey": SECRET}
+    assert allowance.key("openai", "team", {"apikey": "MILVUS_OPENAI_API_KEY"}) == {"apikey": "other"}
+    assert allowance.key("cohere", "", {"apikey": "MILVUS_COHERE_API_KEY"}) == {"apikey": "y"}
+    assert SECRET not in repr(allowance)
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (f'[openai]\nkey = "{SECRET}"', r"\[openai\] has 'key'; keys have access_key_id, apikey"),
+        (f'openai = "{SECRET}"', "is no TOML of tables of texts"),
+        (f'[openai]\napikey = "{SECRET}', "is no TOML of tables of texts"),
+        (None, "cannot be read: No such file"),
+    ],
+)
+def test_a_wrong_file_is_told_without_its_keys(tmp_path: Path, content: str | None, message: str) -> None:
+    file = tmp_path / "keys.toml"
+    if content is not None:
+        file.write_text(content)
+    with pytest.raises(ValueError, match=message) as caught:
+        ModelSettings(keys_file=str(file)).allowance({})
+    assert SECRET not in str(caught.value)
+
+
+@pytest.mark.slow
+def test_a_server_does_not_start_on_them(tmp_path: Path) -> None:
+    with pytest.raises(StartRefusedError) as caught:
+        DrillServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
+    code, said = caught.value.args
+    assert code == 2
+    assert "a setting of models is wrong: 'here' is no http or https address" in said
+    assert "Traceback" not in said

@@ -1,0 +1,124 @@
+"""What a supervisor does when a process of it ends: starts it again, or tells why that is no use."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from elanus.app.config.settings import SettingsError
+from elanus.app.config.store_urls import StoreUrlError
+from elanus.app.distributed import supervisor
+from elanus.app.distributed.supervisor import Child, Plan, children, holds_sockets, supervise
+from elanus.app.server.cluster_id import ForeignStoreError, MovedError
+from elanus.app.server.serve import COMPLAINT, EXIT_FAILED, EXIT_IN_USE, EXIT_WRONG_SETTINGS, exit_code
+from elanus.base.errors import CorruptedError, ElanusError, InUseError, StorageError, UnavailableError
+from elanus.meta.etcd_maintenance import UnsafeEtcdError
+from elanus.objects.conditional_put_check import UnsafeStoreError
+from elanus.objects.remote import MissingLibraryError, StoreRefusesError
+from tests.support.servers import elanus
+
+ANNOUNCES = "print('Elanus query 1', flush=True);"
+
+
+LASTING = (
+    *(SettingsError, StoreUrlError, MissingLibraryError, StoreRefusesError),
+    *(UnsafeStoreError, UnsafeEtcdError, ForeignStoreError, MovedError),
+)
+
+
+@pytest.mark.parametrize("kind", [*LASTING, InUseError, UnavailableError, StorageError, CorruptedError])
+def test_the_exit_code_tells_what_may_pass(kind: type[ElanusError]) -> None:
+    expected = EXIT_WRONG_SETTINGS if kind in LASTING else EXIT_IN_USE if kind is InUseError else EXIT_FAILED
+    assert exit_code(kind("")) == expected
+
+
+def child(program: str, said: list[str]) -> Child:
+    return Child("query", "query 1", [sys.executable, "-S", "-c", f"import sys; {program}"], said.append)
+
+
+def ends(code: int, words: str) -> str:
+    return f"print({COMPLAINT + words!r}); sys.exit({code})"
+
+
+def keep_until_started(one: Child, starts: int) -> None:
+    async def play() -> None:
+        keeping = asyncio.create_task(one.keep())
+        while one.starts < starts:
+            await asyncio.wait((keeping,), timeout=0.01)
+            if keeping.done():
+                break
+        await one.stop()
+        await keeping
+
+    asyncio.run(asyncio.wait_for(play(), 20))
+
+
+def test_one_that_cannot_serve_as_it_is_ends_it_all_in_its_own_words() -> None:
+    said: list[str] = []
+    one = child(ends(EXIT_WRONG_SETTINGS, "no such library"), said)
+    with pytest.raises(SettingsError, match=r"^no such library$"):
+        keep_until_started(one, 2)
+    assert one.starts == 1 and said == []
+
+
+def test_it_ends_the_others_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    lasting = child(ANNOUNCES + "sys.stdin.read()", said)
+    refusing = child(ends(EXIT_WRONG_SETTINGS, "no such library"), said)
+    monkeypatch.setattr(supervisor, "children", lambda plan, say: [lasting, refusing])
+    plan = Plan({"query": 2}, "etcd://a/b", "file:///c", tmp_path, 0)
+    with pytest.raises(SettingsError, match=r"^no such library$"):
+        asyncio.run(asyncio.wait_for(supervise(plan, said.append), 20))
+    assert lasting.starts == refusing.starts == 1
+    assert lasting._process is not None and lasting._process.returncode == -signal.SIGTERM
+
+
+@pytest.mark.slow
+def test_a_role_tells_its_supervisor_why_it_cannot_serve(tmp_path: Path) -> None:
+    ended = elanus("run", "query", "--supervised", "--meta", "nothing://a/b", "--store", f"file://{tmp_path}")
+    assert (ended.returncode, ended.stderr) == (EXIT_WRONG_SETTINGS, "")
+    assert ended.stdout.startswith(COMPLAINT + "nothing://a/b: "), ended.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program",
+    [
+        ends(EXIT_FAILED, "etcd does not answer"),
+        ANNOUNCES + ends(EXIT_WRONG_SETTINGS, "etcd does not answer"),
+    ],
+    ids=["what may pass", "what was right before"],
+)
+def test_one_that_may_serve_later_is_started_again(program: str) -> None:
+    said: list[str] = []
+    one = child(program, said)
+    keep_until_started(one, 2)
+    assert "query 1: etcd does not answer; starting again in 0.2 s\n" in said
+
+
+@pytest.mark.slow
+def test_one_that_dies_without_a_word_is_started_again() -> None:
+    said: list[str] = []
+    keep_until_started(child("sys.exit(7)", said), 2)
+    assert said[0] == "query 1: ended with code 7; starting again in 0.2 s\n"
+
+
+def test_all_but_proxies_listen_on_sockets_of_their_own_where_there_are_to_be_any(tmp_path: Path) -> None:
+    plan = Plan({"query": 2, "proxy": 1}, "etcd://a/b", "file:///c", tmp_path, 0, sockets=tmp_path / "sockets")
+    words = [" ".join(one.command) for one in children(plan, str)]
+    assert [f"cluster.unix_path={tmp_path}/sockets/query-{number}" in words[number - 1] for number in (1, 2)] == [
+        True
+    ] * 2
+    assert "unix_path" not in words[2]
+    assert not any("unix_path" in " ".join(one.command) for one in children(replace(plan, sockets=None), str))
+
+
+def test_a_folder_without_room_for_sockets_is_told_apart(tmp_path: Path) -> None:
+    assert holds_sockets(tmp_path / "sockets") and holds_sockets(tmp_path / "sockets")
+    assert not list((tmp_path / "sockets").iterdir())
+    assert not holds_sockets(tmp_path / ("x" * 200))

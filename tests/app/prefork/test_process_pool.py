@@ -1,0 +1,43 @@
+"""Processes that are kept alive: one that was asked to end is replaced, though no other is there just then."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SCRIPT = """
+import os, signal, sys, time
+from pathlib import Path
+from elanus.app.prefork.process_pool import ProcessKeeper, KeptProcess
+
+ended = Path(sys.argv[1])
+
+def first():
+    keeper.tell(b"it serves")
+    if ended.exists():
+        os._exit(5)
+    while not ended.with_name("killed").exists():
+        time.sleep(0.01)
+    time.sleep(0.1)
+    ended.touch()
+    os._exit(0)
+
+def second():
+    ended.with_name("killed").touch()
+    os.kill(os.getpid(), signal.SIGKILL)
+
+keeper = ProcessKeeper(lambda _: [KeptProcess("2", second)])
+keeper.run(KeptProcess("1", first))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux spreads the connections of one port over processes")
+def test_who_ends_when_asked_is_replaced_while_the_other_one_is_away(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", SCRIPT, str(tmp_path / "ended")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert "process 1 ended with code 0; starting it again" in done.stderr
+    assert done.returncode == 5, "that one has said why"

@@ -1,0 +1,28 @@
+"""Processes that share a port read one another's metrics: all of them, or none that is old or half written."""
+
+from __future__ import annotations
+
+import mmap
+
+from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, Seat, seats
+
+
+def test_who_writes_is_read_by_the_others() -> None:
+    first, second, third = seats(3).values()
+    assert first.others(0.0) == {"2": b"", "3": b""}
+    second.write(b"a 1\nb 2\n", 5.0)
+    third.write(b"a 3\n", 6.0)
+    assert first.others(6.0) == {"2": b"a 1\nb 2", "3": b"a 3"}
+    second.write(b"a 2\n", 7.0)
+    assert third.others(7.0) == {"1": b"", "2": b"a 2"}
+    assert first.others(6.5 + SILENCE_S_MAX) == {"2": b"a 2", "3": b""}, "one has not written for a while"
+
+
+def test_half_a_page_is_none() -> None:
+    pages = {number: mmap.mmap(-1, PAGE_BYTES_MAX) for number in (1, 2)}
+    reader, writer = Seat(1, pages), Seat(2, pages)
+    writer.write(b"a 1\n", 1.0)
+    pages[2][17:18] = b"b"
+    assert reader.others(1.0) == {"2": b""}
+    writer.write(b"line 1\n" * (PAGE_BYTES_MAX // 7 + 1), 1.0)
+    assert set(reader.others(1.0)["2"].splitlines()) == {b"line 1"}

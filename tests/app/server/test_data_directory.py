@@ -1,0 +1,83 @@
+"""Whose a folder is: a store of milvus-lite is never opened as an empty one of ours."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from elanus.app.server.data_directory import check_folder, take_folder
+from elanus.base.errors import StorageError
+from tests.support.servers import elanus
+
+FILL = """
+import sys
+from pymilvus import MilvusClient
+client = MilvusClient(sys.argv[1])
+client.create_collection("notes", dimension=2)
+client.insert("notes", [{"id": 1, "vector": [1, 2]}])
+"""
+
+
+@pytest.fixture
+def lite(tmp_path: Path) -> Path:
+    """Laid out as milvus-lite 3 does it."""
+    folder = tmp_path / "notes.db"
+    (folder / "collections" / "notes").mkdir(parents=True)
+    (folder / "LOCK").touch()
+    return folder
+
+
+def test_a_folder_of_milvus_lite_is_named_and_left_alone(lite: Path) -> None:
+    before = sorted(lite.rglob("*"))
+    with pytest.raises(StorageError, match=r"store of milvus-lite.*milvus-lite>=3.*another name"):
+        take_folder(str(lite))
+    assert sorted(lite.rglob("*")) == before
+
+
+def test_a_folder_that_milvus_lite_opened_is_still_ours(lite: Path) -> None:
+    (lite / "meta.db").touch()
+    take_folder(str(lite)).release()
+
+
+def test_a_file_is_named_for_what_it_is(tmp_path: Path) -> None:
+    """milvus-lite 2 keeps a store in one SQLite file."""
+    database = sqlite3.connect(tmp_path / "old.db")
+    database.execute("CREATE TABLE notes (id INTEGER)")
+    database.close()
+    with pytest.raises(StorageError, match=r"milvus-lite 2.*milvus-lite<3"):
+        check_folder(str(tmp_path / "old.db"))
+    (tmp_path / "letter").write_text("Dear")
+    with pytest.raises(StorageError, match=r"is a file.*not taken"):
+        check_folder(str(tmp_path / "letter"))
+
+
+def test_a_folder_is_made_and_taken(tmp_path: Path) -> None:
+    lock = take_folder(str(tmp_path / "new" / "notes.db"))
+    assert os.listdir(tmp_path / "new" / "notes.db") == ["LOCK"]
+    lock.release()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command",
+    ["serve --port 0 --data", "promote --meta etcd://h/x --store s3://x", "demote --meta etcd://h/x --store s3://x"],
+)
+def test_every_command_says_whose_it_is(lite: Path, command: str) -> None:
+    found = elanus(*command.split(), str(lite))
+    assert found.returncode != 0
+    assert "milvus-lite" in found.stderr
+    assert "Traceback" not in found.stderr
+
+
+@pytest.mark.slow
+def test_a_store_that_milvus_lite_made_is_known(tmp_path: Path) -> None:
+    """With the real one, where it is installed."""
+    pytest.importorskip("milvus_lite", reason="milvus-lite is not installed")
+    subprocess.run([sys.executable, "-c", FILL, str(tmp_path / "notes.db")], check=True, timeout=120)
+    with pytest.raises(StorageError, match="milvus-lite"):
+        check_folder(str(tmp_path / "notes.db"))

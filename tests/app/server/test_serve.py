@@ -1,0 +1,130 @@
+"""Start, announcement, and every way to the end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import os
+import signal
+import socket
+import sys
+
+import msgspec
+import pytest
+
+from elanus.app.config.settings import ServerSettings, Settings, SettingsError
+from elanus.app.server.health import bind
+from elanus.app.server.serve import EXIT_FAILED, EXIT_WRONG_SETTINGS, Companion, Running, forever, run, run_and_leave
+from elanus.base.errors import InUseError, StorageError
+
+QUIET = Settings(server=ServerSettings(metrics_port=-1))
+
+
+class MemoryServer:
+    """Answers nothing, but starts, fails and stops like a real one."""
+
+    def __init__(self, settings: Settings, fails: Exception | None = None) -> None:
+        self.address = f"{settings.server.host}:{settings.server.port}"
+        self.fails = fails
+        self.stopped_with: list[float] = []
+
+    def fault(self) -> str:
+        return ""
+
+    def metrics(self) -> bytes:
+        return b""
+
+    def warnings(self) -> tuple[str, ...]:
+        return ()
+
+    async def wait_failed(self) -> None:
+        if self.fails is not None:
+            raise self.fails
+        await asyncio.Event().wait()
+
+    async def stop(self, grace_s: float) -> None:
+        self.stopped_with.append(grace_s)
+
+
+def play(server: MemoryServer, settings: Settings, companion: Companion) -> None:
+    async def start(given: Settings) -> MemoryServer:
+        assert given is settings
+        return server
+
+    run(start, settings, companion)
+
+
+async def at_once() -> None:
+    """An end that has come."""
+
+
+def test_ends_cleanly_when_its_time_is_over() -> None:
+    server, told = MemoryServer(QUIET), list[Running]()
+    play(server, QUIET, Companion(told.append, at_once))
+    assert told == [Running("127.0.0.1:19530", -1)]
+    assert server.stopped_with == [QUIET.server.stop_grace_s]
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_ends_cleanly_at_a_signal(number: signal.Signals) -> None:
+    before = signal.getsignal(number)
+    server = MemoryServer(QUIET)
+    play(server, QUIET, Companion(lambda _: os.kill(os.getpid(), number), forever))
+    assert server.stopped_with == [QUIET.server.stop_grace_s]
+    assert signal.getsignal(number) == before
+
+
+@pytest.mark.parametrize("serves", [False, True])
+def test_only_a_start_can_be_in_vain(serves: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The same error, met by a server that has served, may pass."""
+
+    async def start(_: Settings) -> MemoryServer:
+        if not serves:
+            raise SettingsError("the bucket is gone")
+        return MemoryServer(QUIET, fails=SettingsError("the bucket is gone"))
+
+    monkeypatch.setattr("elanus.app.server.serve.leave", sys.exit)  # what ends a process would end the tests
+    told = io.StringIO()
+    with pytest.raises(SystemExit) as ended:
+        run_and_leave(start, QUIET, Companion(lambda _: None, forever), told)
+    assert ended.value.code == (EXIT_FAILED if serves else EXIT_WRONG_SETTINGS)
+    assert told.getvalue() == "elanus: the bucket is gone\n"
+
+
+def test_a_signal_ends_a_long_start() -> None:
+    begun = []
+
+    async def start(_: Settings) -> MemoryServer:
+        begun.append(True)
+        os.kill(os.getpid(), signal.SIGTERM)
+        await forever()
+        raise AssertionError
+
+    run(start, QUIET, Companion(lambda _: None, forever))
+    assert begun
+
+
+def test_a_failure_is_told_after_the_stop() -> None:
+    server = MemoryServer(QUIET, fails=StorageError("the disk is gone"))
+    with pytest.raises(StorageError, match="the disk is gone"):
+        play(server, QUIET, Companion(lambda _: None, forever))
+    assert len(server.stopped_with) == 1
+
+
+def test_a_taken_metrics_port_is_refused_before_anything_starts() -> None:
+    with contextlib.closing(bind("127.0.0.1", 0, "x")) as holder:
+        settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=holder.getsockname()[1]))
+        server = MemoryServer(settings)
+        with pytest.raises(InUseError, match="--metrics-port"):
+            play(server, settings, Companion(lambda _: None, at_once))
+    assert server.stopped_with == []
+
+
+def test_the_metrics_port_is_free_again() -> None:
+    settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=0))
+    told: list[Running] = []
+    play(MemoryServer(settings), settings, Companion(told.append, at_once))
+    assert told[0].metrics_port > 0
+    with contextlib.closing(socket.create_server(("127.0.0.1", told[0].metrics_port))):
+        pass

@@ -1,0 +1,58 @@
+"""`elanus serve` with a certificate: what it tells of it, and that it takes the next one while it runs."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from pymilvus import MilvusClient
+
+from tests.support.certificates import Authority
+from tests.support.servers import DrillServer
+
+FOLLOWED_S_MAX = 20.0
+
+
+@pytest.mark.slow
+def test_a_server_follows_its_certificate(serve: Callable[..., DrillServer], tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    pair = authority.issue("server", days=10)
+    server = serve("--tls-certificate", str(pair.certificate), "--tls-key", str(pair.key), "--metrics-port", "0")
+    port = int(server.address.rpartition(":")[2])
+    health = f"http://127.0.0.1:{server.announcement.rpartition(' ')[2]}/healthz"
+
+    def told() -> str:
+        with urllib.request.urlopen(health, timeout=10) as answer:
+            return str(answer.read(), "utf-8")
+
+    def shown() -> int:
+        context = ssl.create_default_context(cafile=authority.certificate)
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 10), server_hostname="localhost") as it:
+            certificate = it.getpeercert()
+            assert certificate is not None
+            return int(str(certificate["serialNumber"]), 16)
+
+    client = MilvusClient(f"https://localhost:{port}", secure=True, server_pem_path=str(authority.certificate))
+    client.create_collection("a", 2)
+    assert "server.tls_certificate expires on" in told()
+    first = shown()
+    pair.key.write_text("no key")
+    wait_until(lambda: "certificate.refused" in server.errors())
+    assert shown() == first
+    authority.issue("server", days=100)
+    wait_until(lambda: shown() != first)
+    wait_until(lambda: told() == "OK")
+    assert client.list_collections() == ["a"], "connections of before go on"
+    client.close()
+
+
+def wait_until(holds: Callable[[], bool]) -> None:
+    end_s = time.monotonic() + FOLLOWED_S_MAX
+    while not holds():
+        assert time.monotonic() < end_s
+        time.sleep(0.1)

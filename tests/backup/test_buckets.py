@@ -1,0 +1,108 @@
+"""Buckets as places of snapshots, backups and tables, as a real store of S3 has them."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pymilvus import MilvusClient
+
+import elanus as embedded
+from elanus.app.cli import main
+from tests.support.servers import DrillServer, elanus
+from tests.support.services import BUCKET, s3_environment, start_minio
+
+pytestmark = pytest.mark.drill
+Serve = Callable[..., DrillServer]
+JOB_S_MAX = 60.0
+
+
+@pytest.fixture(scope="module")
+def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """Its URL. Every process of the tests can reach it."""
+    pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
+    service = start_minio(tmp_path_factory.mktemp("bucket"))
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in s3_environment(service.port).items():
+            patch.setenv(name, value)
+        yield f"s3://{BUCKET}"
+    service.kill()
+
+
+def _posted(uri: str, path: str, **body: Any) -> Any:
+    request = urllib.request.Request(f"{uri}/v2/vectordb/{path}", json.dumps(body).encode())
+    reply = json.load(urllib.request.urlopen(request, timeout=30))
+    assert reply["code"] == 0, reply
+    return reply.get("data")
+
+
+def _ended(uri: str, path: str, job_id: int) -> Any:
+    deadline_s = time.monotonic() + JOB_S_MAX
+    while time.monotonic() < deadline_s:
+        job = _posted(uri, path, jobId=job_id)
+        if "Completed" in job["state"]:
+            return job
+        assert "Failed" not in job["state"], job
+        time.sleep(0.1)
+    raise AssertionError(f"{path}: job {job_id} takes too long")
+
+
+def test_snapshots_and_backups_go_to_a_bucket_and_come_back(bucket: str, serve: Serve, tmp_path: Path) -> None:
+    server = serve("--set", f"storage.places={bucket}/shared")
+    client = MilvusClient(server.uri)
+    client.create_collection("notes", dimension=2, metric_type="L2", consistency_level="Strong")
+    client.insert("notes", [{"id": key, "vector": [key, 0], "text": f"note {key}"} for key in range(2000)])
+    client.delete("notes", ids=[1, 2])
+
+    one = {"collectionName": "notes", "snapshotName": "one"}
+    _posted(server.uri, "snapshots/create", **one)
+    job = _posted(server.uri, "jobs/snapshot/export", **one, targetS3Path=f"{bucket}/shared/notes")
+    left = _ended(server.uri, "jobs/snapshot/export/describe", job["jobId"])
+    wanted = {"targetCollectionName": "old", "snapshotMetadataURI": left["snapshotMetadataURI"]}
+    job = _posted(server.uri, "jobs/snapshot/restore_external", **wanted)
+    _ended(server.uri, "jobs/snapshot/describe", job["jobId"])
+    client.load_collection("old")
+    assert client.query("old", "", output_fields=["count(*)"])[0]["count(*)"] == 1998
+
+    made = elanus("backup", f"{bucket}/backups", "--from", server.uri)
+    assert made.returncode == 0, made.stderr
+    for place in (f"{bucket}/backups", f"{bucket}/shared/notes"):
+        listed = elanus("backups", place, "--verify")
+        assert listed.returncode == 0 and "default/notes" in listed.stdout, listed.stderr
+    folder = str(tmp_path / "other.db")
+    restored = elanus("restore", f"{bucket}/shared/notes", "--to", folder)
+    assert restored.returncode == 0, restored.stderr
+    other = embedded.connect(folder)
+    assert other.query("notes", "", output_fields=["count(*)"])[0]["count(*)"] == 1998
+    other.close()
+
+
+def test_tables_go_to_a_bucket_and_come_back(bucket: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    folder, local, film = str(tmp_path / "films.db"), tmp_path / "films.csv", f"{bucket}/all tables/year=2024/films.csv"
+    local.write_text("id,title\n1,Alien\n2,Ran\n")
+    wrong, elsewhere = f"{bucket}/films.txt", "s3://elsewhere/films.csv"
+
+    def said(*words: str) -> str:
+        with suppress(SystemExit):
+            main([*words])
+        return capsys.readouterr().err
+
+    assert "2 rows are in films" in said("import", str(local), "--to", folder, "--yes")
+    assert "2 rows are in" in said("export", "films", film, "--from", folder)
+    assert "1 rows are in" in said("export", "films", film, "--from", folder, "--filter", "id == 2")
+    assert "1 rows are in again" in said("import", film, "--to", folder, "--into", "again", "--yes")
+    assert f"{wrong}: there is no such file" in said("import", wrong, "--to", folder, "--yes")
+    assert f"{wrong}: the file's name has to end in" in said("export", "films", wrong, "--from", folder)
+    assert f"{bucket} names no file" in said("export", "films", bucket, "--from", folder)
+    refused = said("export", "films", elsewhere, "--from", folder)
+    assert f"{elsewhere}: " in refused
+    left = Path(refused.strip().rpartition(" it is written to ")[2])
+    assert left.read_bytes().count(b"\n") == 3
+    shutil.rmtree(left.parent)

@@ -1,0 +1,73 @@
+"""`elanus backup`, `elanus backups` and `elanus restore`, from a server to a folder and from there to another."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from pymilvus import MilvusClient
+
+import elanus as embedded
+from tests.support.servers import DrillServer, elanus
+from tests.support.services import free_port
+
+Serve = Callable[..., DrillServer]
+
+
+@pytest.mark.drill
+def test_a_store_goes_to_a_folder_and_comes_back_elsewhere(serve: Serve, tmp_path: Path) -> None:
+    place, server = str(tmp_path / "backups"), serve()
+    client = MilvusClient(server.uri)
+    client.create_collection("notes", dimension=2, metric_type="L2")
+    client.insert("notes", [{"id": key, "vector": [key, 0], "text": f"note {key}"} for key in range(2000)])
+    made = elanus("backup", place, "--from", server.uri)
+    assert made.returncode == 0, made.stderr
+    assert "1 collections" in made.stdout
+    client.delete("notes", ids=[1, 2])
+    again = elanus("backup", place, "--from", server.uri, "--keep", "1")
+    assert "1 older ones deleted" in again.stdout, again.stderr
+    listed = elanus("backups", place, "--verify")
+    assert listed.returncode == 0, listed.stderr
+    assert len(listed.stdout.splitlines()) == 1 and "default/notes" in listed.stdout
+    taken = elanus("restore", place, "--to", server.uri)
+    assert taken.returncode != 0 and "notes" in taken.stderr
+    folder = str(tmp_path / "other.db")
+    restored = elanus("restore", place, "--to", folder, "--collection", "notes=old")
+    assert restored.returncode == 0, restored.stderr
+    other = embedded.connect(folder)
+    assert other.query("old", "", output_fields=["count(*)"])[0]["count(*)"] == 1998
+    assert other.search("old", [[5, 0]], limit=1, output_fields=["text"])[0][0]["entity"] == {"text": "note 5"}
+    other.close()
+
+
+@pytest.mark.drill
+def test_commands_go_on_when_the_server_is_killed(tmp_path: Path) -> None:
+    place, port = str(tmp_path / "backups"), free_port()
+    server = DrillServer(tmp_path / "store", "--port", str(port)).wait_ready()
+    client = MilvusClient(server.uri)
+    client.create_collection("notes", dimension=256, metric_type="L2")
+    for start in range(0, 20_000, 5000):
+        rows = [{"id": key, "vector": [key / 1000] * 256} for key in range(start, start + 5000)]
+        client.insert("notes", rows)
+    client.close()
+    commands = [["backup", place, "--from", server.uri]]
+    commands += [["restore", place, "--to", server.uri, "--collection", f"notes=notes{turn}"] for turn in range(2)]
+    try:
+        for turn, words in enumerate(commands):
+            running = subprocess.Popen([sys.executable, "-m", "elanus", *words], stderr=subprocess.PIPE, text=True)
+            time.sleep(1.0 + turn / 4)
+            server.kill()
+            server = DrillServer(tmp_path / "store", "--port", str(port)).wait_ready()
+            _, said = running.communicate(timeout=120)
+            assert running.returncode == 0, said
+        client = MilvusClient(server.uri)
+        assert sorted(client.list_collections()) == ["notes", "notes0", "notes1"]
+        for name in client.list_collections():
+            found = client.query(name, "", output_fields=["count(*)"], consistency_level="Strong")
+            assert found[0]["count(*)"] == 20_000
+    finally:
+        server.kill()

@@ -1,0 +1,199 @@
+"""Snapshots of collections: kept until they are dropped, restored by a job that goes on after any death."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from elanus.app.admin.backup import backup_in, verify
+from elanus.base.errors import ElanusError
+from elanus.model.errors import BadParameterError, SnapshotNotFoundError, SnapshotPinnedError
+from elanus.model.requests import CollectionRequest
+from elanus.model.snapshots import (
+    CreateSnapshotRequest,
+    ExportSnapshotRequest,
+    PinSnapshotRequest,
+    RestoreExternalRequest,
+    RestoreJobsRequest,
+    RestoreSnapshotRequest,
+    SnapshotExportReply,
+    SnapshotExportState,
+    SnapshotRequest,
+    SnapshotRestoreReply,
+    SnapshotRestoreState,
+)
+from elanus.nodes.backup.snapshot_export import blaming
+from elanus.nodes.coordinator.backup import file_pins
+from elanus.objects.posix import PosixObjectStore
+from elanus.testing.client import Client, rows
+from elanus.testing.harness.standalone import Options, World, play
+from tests.backup.backup_worlds import bring_back, check_no_leftovers
+
+SHORT_S = 5.0
+"""How long things are kept here that are kept for hours elsewhere."""
+ONE = SnapshotRequest(collection="c", name="one")
+
+
+@pytest.fixture(autouse=True)
+def short_keeping(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("KEPT_MS", "JOB_KEPT_MS"):
+        monkeypatch.setattr(file_pins, name, int(1000 * SHORT_S))
+
+
+async def _restored(world: World, name: str) -> SnapshotRestoreReply:
+    request = RestoreSnapshotRequest(collection="c", name="one", new_name=name)
+    return await _ended(world, await world.proxy.restore_snapshot(request))
+
+
+async def _ended(world: World, job_id: int) -> SnapshotRestoreReply:
+    while True:
+        (reply,) = await world.proxy.snapshot_restores(RestoreJobsRequest(job_id=job_id))
+        if reply.state is not SnapshotRestoreState.EXECUTING:
+            return reply
+        await world.sleep(0.1)
+
+
+async def _exported(world: World, place: str) -> SnapshotExportReply:
+    request = ExportSnapshotRequest(collection="c", name="one", place=place)
+    return await _left(world, await world.proxy.export_snapshot(request))
+
+
+async def _left(world: World, reply: SnapshotExportReply) -> SnapshotExportReply:
+    while reply.state is SnapshotExportState.EXECUTING:
+        await world.sleep(0.1)
+        reply = await world.proxy.snapshot_export(reply.job_id)
+    return reply
+
+
+async def _refused(call: Any, kind: type[ElanusError]) -> None:
+    with pytest.raises(kind):
+        await call
+
+
+def _play(scenario: Any, seed: int = 0) -> None:
+    play(scenario, Options(codec=True), seed=seed)
+
+
+def test_a_snapshot_outlives_what_becomes_of_its_collection() -> None:
+    async def scenario(world: World) -> None:
+        client, proxy = Client(world), world.proxy
+        await client.create(shard_count=2)
+        await client.insert(rows(range(20)))
+        create = CreateSnapshotRequest(collection="c", name="one", description="first")
+        await proxy.create_snapshot(create)
+        await _refused(proxy.create_snapshot(create), BadParameterError)
+        await client.delete_ids(range(10))
+        await client.compact()
+        (listed,) = await proxy.list_snapshots(CollectionRequest(collection="c"))
+        assert (listed.name, listed.description, listed.partitions) == ("one", "first", ("_default",))
+        pin_id = await proxy.pin_snapshot(PinSnapshotRequest(collection="c", name="one", ttl_s=60))
+        await _refused(proxy.drop_snapshot(ONE), SnapshotPinnedError)
+        await client.drop()
+        await world.restart()
+        await world.sleep(20 * SHORT_S)
+        reply = await _restored(world, "d")
+        assert (reply.state, reply.progress) == (SnapshotRestoreState.COMPLETED, 100)
+        assert await Client(world, "d").ids() == list(range(20))
+        reply = await _restored(world, "e")
+        await _refused(_restored(world, "e"), ElanusError)
+        elsewhere = RestoreSnapshotRequest(collection="c", name="one", new_database="no name", new_name="f")
+        await _refused(world.proxy.restore_snapshot(elsewhere), BadParameterError)
+        await world.proxy.unpin_snapshot(pin_id)
+        await world.proxy.drop_snapshot(ONE)
+        await _refused(world.proxy.drop_snapshot(ONE), SnapshotNotFoundError)
+        await check_no_leftovers(world, SHORT_S)
+
+    _play(scenario)
+
+
+@pytest.mark.slow
+def test_a_restore_of_a_snapshot_goes_on_after_a_crash() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(20)))
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="one"))
+        for turn in range(6):
+            request = RestoreSnapshotRequest(collection="c", name="one", new_name=f"d{turn}")
+            job_id = await world.proxy.restore_snapshot(request)
+            for _ in range(40 * turn):
+                await world.sleep(0)
+            await world.crash(power_seed=turn)
+            assert (await _ended(world, job_id)).state is SnapshotRestoreState.COMPLETED
+            assert await Client(world, f"d{turn}").ids() == list(range(20))
+        await world.proxy.drop_snapshot(ONE)
+        await check_no_leftovers(world, SHORT_S)
+
+    _play(scenario)
+
+
+def test_a_snapshot_leaves_the_store_as_a_backup_and_comes_back() -> None:
+    async def scenario(world: World) -> None:
+        client, proxy = Client(world), world.proxy
+        await client.create(shard_count=2)
+        await client.insert(rows(range(20)))
+        await client.delete_ids(range(5))
+        await proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="one"))
+        await client.insert(rows(range(20, 30)))
+        left = await _exported(world, "exports/one")
+        assert (left.state, left.progress, left.copied_count) == (SnapshotExportState.COMPLETED, 100, left.file_count)
+        assert (await _exported(world, "exports/one")).state is SnapshotExportState.COMPLETED
+        await proxy.drop_snapshot(ONE)
+        await client.drop()
+        reply = await _ended(
+            world, await proxy.restore_external_snapshot(RestoreExternalRequest(new_name="d", file=left.file))
+        )
+        assert (reply.state, reply.reason) == (SnapshotRestoreState.COMPLETED, "")
+        assert await Client(world, "d").ids() == list(range(5, 20))
+
+        doors = world.process.doors
+        source = PosixObjectStore(doors, f"{world.ground.folder}/objects/exports/one")
+        backup = await backup_in(source, "")
+        assert (await verify(doors, source, backup), backup.moment.access) == ([], None)
+        await bring_back(world, source, {"c": "e"})
+        assert await Client(world, "e").ids() == list(range(5, 20))
+
+        lost = next(iter(backup.moment.files))
+        await source.delete(lost)
+        request = RestoreExternalRequest(new_name="f", file=left.file)
+        reply = await _ended(world, await proxy.restore_external_snapshot(request))
+        assert (reply.state, lost in reply.reason) == (SnapshotRestoreState.FAILED, True)
+        await check_no_leftovers(world, SHORT_S)
+
+    _play(scenario)
+
+
+@pytest.mark.slow
+def test_an_export_goes_on_after_a_crash() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(20)))
+        await world.proxy.create_snapshot(CreateSnapshotRequest(collection="c", name="one"))
+        for turn in range(6):
+            request = ExportSnapshotRequest(collection="c", name="one", place=f"exports/turn{turn}")
+            begun = await world.proxy.export_snapshot(request)
+            await _refused(world.proxy.drop_snapshot(ONE), SnapshotPinnedError)
+            for _ in range(40 * turn):
+                await world.sleep(0)
+            await world.crash(power_seed=turn)
+            left = await _left(world, await world.proxy.snapshot_export(begun.job_id))
+            assert (left.state, left.file) == (SnapshotExportState.COMPLETED, begun.file)
+            wanted = RestoreExternalRequest(new_name=f"d{turn}", file=left.file)
+            job_id = await world.proxy.restore_external_snapshot(wanted)
+            for _ in range(40 * turn):
+                await world.sleep(0)
+            await world.crash(power_seed=turn)
+            assert (await _ended(world, job_id)).state is SnapshotRestoreState.COMPLETED
+            assert await Client(world, f"d{turn}").ids() == list(range(20))
+        await world.proxy.drop_snapshot(ONE)
+        await check_no_leftovers(world, SHORT_S)
+
+    _play(scenario)
+
+
+def test_whatever_stands_in_a_foreign_file_is_its_own_fault() -> None:
+    with pytest.raises(BadParameterError, match="a bundle does not fit together"), blaming("a bundle"):
+        np.uint64(-5)  # a time of a deletion, say

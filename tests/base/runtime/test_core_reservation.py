@@ -1,0 +1,195 @@
+"""How many cores there are, and which of them long work has."""
+
+from __future__ import annotations
+
+import _thread
+import ctypes
+import errno
+import os
+import struct
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from elanus.base.runtime import core_reservation as cores
+from elanus.base.runtime.core_reservation import LongWork, available_cores
+
+WITHIN_S = 30.0
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="threads choose their cores on Linux only")
+
+
+@pytest.mark.parametrize(
+    ("quota", "period", "count"),
+    [
+        ("max 100000", "", 8),
+        ("350000 100000", "", 3),
+        ("20000 100000", "", 1),
+        ("1600000 100000", "", 8),
+        ("-1", "100000", 8),
+        ("250000", "100000", 2),
+    ],
+)
+@on_linux
+def test_a_control_group_may_have_fewer_cores_than_there_are(
+    quota: str, period: str, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "limit").write_text(f"{quota}\n")
+    (tmp_path / cores._PERIOD).write_text(f"{period}\n")
+    monkeypatch.setattr(cores, "group_files", lambda names: (tmp_path / "limit", tmp_path / "none"))
+    monkeypatch.setattr(os, "sched_getaffinity", lambda thread: set(range(8)))
+    assert available_cores() == count
+
+
+class LongCall:
+    """A long call on two threads, of which one starts the other, as libraries do. `cores` are those of both now."""
+
+    def __init__(self, work: LongWork) -> None:
+        self._ended = threading.Event()
+        self._threads: list[int] = []
+        self._caller = threading.Thread(target=work.run, args=(self._call,))
+        self._caller.start()
+        wait_for(lambda: len(self._threads) == 2)
+
+    def _call(self) -> None:
+        _thread.start_new_thread(self._wait, ())
+        self._wait()
+
+    def _wait(self) -> None:
+        self._threads.append(threading.get_native_id())
+        self._ended.wait()
+
+    def cores(self) -> set[int]:
+        both = [os.sched_getaffinity(thread) for thread in self._threads]
+        assert both[0] == both[1]
+        return both[0]
+
+    def end(self) -> None:
+        self._ended.set()
+        self._caller.join()
+
+
+def wait_for(is_so: Callable[[], bool]) -> None:
+    end_s = time.monotonic() + WITHIN_S
+    while not is_so():
+        assert time.monotonic() < end_s
+        time.sleep(0.001)
+
+
+@pytest.fixture
+def calls() -> Iterator[list[LongCall]]:
+    begun: list[LongCall] = []
+    yield begun
+    for call in begun:
+        call.end()
+
+
+@on_linux
+def test_long_work_leaves_a_core_alone_while_somebody_is_served(
+    calls: list[LongCall], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    everywhere = os.sched_getaffinity(0)
+    if len(everywhere) < 2:
+        pytest.skip("there is one core")
+    monkeypatch.setattr(cores, "available_cores", lambda: len(everywhere))
+    monkeypatch.setattr(cores, "CALM_S", float("inf"))
+    work = LongWork(spared_cores=1)
+    calls.append(LongCall(work))
+    work.look(0)
+    assert calls[0].cores() == everywhere and work.share(4) == 4
+    work.look(1)
+    kept = calls[0].cores()
+    assert kept < everywhere and len(kept) == len(everywhere) - 1
+    assert (work.share(4), work.share(1)) == (3, 1)
+    calls.append(LongCall(work))
+    assert calls[1].cores() == kept
+    work.look(1)
+    assert calls[0].cores() == kept
+    monkeypatch.setattr(cores, "CALM_S", 0.0)
+    work.look(1)
+    assert calls[0].cores() == calls[1].cores() == everywhere and work.share(4) == 4
+    assert os.sched_getaffinity(0) == everywhere
+
+
+@on_linux
+@pytest.mark.parametrize(("there", "spared"), [(1, 1), (2, 2), (2, 0)])
+def test_long_work_always_has_a_core(
+    there: int, spared: int, calls: list[LongCall], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cores, "available_cores", lambda: there)
+    work = LongWork(spared)
+    calls.append(LongCall(work))
+    work.look(1)
+    assert calls[0].cores() == os.sched_getaffinity(0)
+
+
+@on_linux
+def test_threads_choose_their_turns() -> None:
+    """Linux tells them from version 6.12 on, and leaves it to none before."""
+    usual_ns, seen = turn_ns(), list[int]()
+
+    def choose() -> None:
+        for turn_s in (cores.SHORT_TURN_S, 0):
+            cores.take_turns(turn_s)
+            seen.append(turn_ns())
+
+    thread = threading.Thread(target=choose)
+    thread.start()
+    thread.join()
+    version = tuple(int(part) for part in os.uname().release.split(".")[:2])
+    if usual_ns == 0 or version < (6, 12) or os.sched_getscheduler(0) != os.SCHED_OTHER:
+        pytest.skip("this system tells of no turns")
+    assert seen[0] == round(1e9 * cores.SHORT_TURN_S) < seen[1]
+    assert turn_ns() == usual_ns
+
+
+CHOOSING = {"x86_64": (314, 203, 145), "aarch64": (274, 122, 120)}
+"""sched_setattr(2), sched_setaffinity(2) and sched_getscheduler(2), by machine."""
+
+
+def refuse_from_now_on(numbers: tuple[int, ...], error: int) -> bool:
+    """Have the system answer these calls of this thread, and of those it starts, with an error, as the filters of
+    containers do (seccomp(2)). False where it allows no filters."""
+    load, equal, answer = 0x20, 0x15, 0x06
+    steps = [(load, 0, 0, 0), *((equal, len(numbers) - at, 0, number) for at, number in enumerate(numbers))]
+    steps += [(answer, 0, 0, 0x7FFF0000), (answer, 0, 0, 0x00050000 | error)]
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    program = ctypes.create_string_buffer(struct.pack("HP", len(steps), ctypes.addressof(code)))
+    control = ctypes.CDLL(None).prctl
+    no_new_privileges, filtered, by_program = 38, 22, 2
+    return control(no_new_privileges, 1, 0, 0, 0) == 0 and control(filtered, by_program, program, 0, 0) == 0
+
+
+@on_linux
+@pytest.mark.parametrize("error", [errno.EPERM, errno.ENOSYS], ids=("containers", "old systems"))
+def test_where_nobody_may_choose_all_goes_on(error: int) -> None:
+    numbers = CHOOSING.get(os.uname().machine, ())
+    everywhere, seen = os.sched_getaffinity(0), list[object]()
+
+    def work() -> None:
+        if not numbers or not refuse_from_now_on(numbers, error):
+            seen.append("no filters")
+            return
+        with pytest.raises(OSError) as refused:
+            os.sched_setaffinity(0, everywhere)
+        cores.take_turns(cores.SHORT_TURN_S)
+        long_work = LongWork(spared_cores=1)
+        long_work.look(1)
+        long_work.run(lambda: seen.append((refused.value.errno, os.sched_getaffinity(0))))
+
+    thread = threading.Thread(target=work)
+    thread.start()
+    thread.join()
+    if seen == ["no filters"]:
+        pytest.skip("this system has no filters for calls")
+    assert seen == [(error, everywhere)]
+
+
+def turn_ns() -> int:
+    """The length of the calling thread's turns; 0 where the system does not tell."""
+    told = Path(f"/proc/self/task/{threading.get_native_id()}/sched")
+    lines = told.read_text().splitlines() if told.is_file() else []
+    return next((int(line.split()[-1]) for line in lines if line.startswith("se.slice")), 0)

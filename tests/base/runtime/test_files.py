@@ -1,0 +1,242 @@
+"""The file suite on the real disk and on the one that forgets, on file systems that lack something, and what only each
+of them shows."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import mmap
+import os
+import stat
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from elanus.base.errors import DiskFullError, StorageError
+from elanus.base.runtime import posix_files as module
+from elanus.base.runtime.interfaces import UNKNOWN_FREE_BYTES
+from elanus.base.runtime.posix_files import PosixFiles
+from elanus.testing.conformance.cases import case_name
+from elanus.testing.conformance.files import CASES, Case
+from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
+from tests.support.volumes import KINDS, mounted
+
+cases = pytest.mark.parametrize("case", CASES, ids=case_name)
+
+
+@cases
+def test_real_disk(case: Case, tmp_path: Path) -> None:
+    case(PosixFiles(), str(tmp_path))
+
+
+@cases
+def test_forgetting_disk(case: Case) -> None:
+    disk = ForgettingDisk()
+    disk.make_directory("/folder")
+    case(disk, "/folder")
+
+
+@cases
+def test_forgetting_disk_without_hard_links(case: Case) -> None:
+    disk = ForgettingDisk(hard_links=False)
+    disk.make_directory("/folder")
+    case(disk, "/folder")
+
+
+# --- file systems as people have them -------------------------------------------------------------------------------
+def failing(number: int, when: Callable[..., bool] = lambda *_, **__: True, real: Any = None) -> Callable[..., Any]:
+    """A system call that is refused with this errno whenever `when` says so of its arguments, and is `real` else."""
+
+    def call(*arguments: Any, **named: Any) -> Any:
+        if when(*arguments, **named):
+            raise OSError(number, os.strerror(number))
+        return real(*arguments, **named)
+
+    return call
+
+
+def is_folder(descriptor: int) -> bool:
+    return stat.S_ISDIR(os.fstat(descriptor).st_mode)
+
+
+def without_links(patch: pytest.MonkeyPatch, number: int) -> None:
+    patch.setattr(os, "link", failing(number))
+
+
+def without_folder_sync(patch: pytest.MonkeyPatch, number: int) -> None:
+    patch.setattr(os, "fsync", failing(number, is_folder, os.fsync))
+
+
+def without_mapping(patch: pytest.MonkeyPatch, number: int) -> None:
+    patch.setattr(mmap, "mmap", failing(number))
+
+
+LACKS = [
+    *((without_links, number) for number in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV)),
+    *((without_folder_sync, number) for number in (errno.EINVAL, errno.EOPNOTSUPP, errno.EBADF)),
+    *((without_mapping, number) for number in (errno.ENODEV, errno.EINVAL)),
+]
+
+
+@cases
+@pytest.mark.parametrize(("lack", "number"), LACKS, ids=lambda one: getattr(one, "__name__", errno.errorcode.get(one)))
+def test_real_disk_that_lacks(
+    lack: Callable[[pytest.MonkeyPatch, int], None],
+    number: int,
+    case: Case,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    lack(monkeypatch, number)
+    case(PosixFiles(), str(tmp_path))
+
+
+def test_where_folders_cannot_be_synced_the_volume_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    synced: list[bool] = []
+    without_folder_sync(monkeypatch, errno.EINVAL)
+    monkeypatch.setattr(module, "_sync_volume", lambda descriptor: synced.append(is_folder(descriptor)))
+    PosixFiles().sync_directory(str(tmp_path))
+    assert synced == [True]
+    monkeypatch.setattr(module, "_sync_volume", failing(errno.ENOSYS))
+    with pytest.raises(StorageError, match="local disk"):
+        PosixFiles().sync_directory(str(tmp_path))
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
+def test_a_folder_sync_that_failed_is_not_taken_for_one_that_is_missing(
+    number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    without_folder_sync(monkeypatch, number)
+    monkeypatch.setattr(module, "_sync_volume", lambda descriptor: None)
+    with pytest.raises((StorageError, DiskFullError)):
+        PosixFiles().sync_directory(str(tmp_path))
+
+
+def test_a_file_that_cannot_be_locked_is_told_with_the_way_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fcntl, "flock", failing(errno.ENOLCK))
+    with pytest.raises(StorageError, match="local disk"), PosixFiles().locked(str(tmp_path / "lock")):
+        pass
+
+
+def test_a_volume_without_a_size_is_not_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((4096, 4096, 0, 0, 0, 0, 0, 0, 0, 255)))
+    assert PosixFiles().free_bytes(str(tmp_path)) == UNKNOWN_FREE_BYTES
+
+
+@pytest.fixture(scope="module", params=KINDS)
+def volume(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    with mounted(request.param, tmp_path_factory.mktemp("volume")) as folder:
+        yield folder
+
+
+@pytest.mark.slow
+@cases
+def test_mounted(volume: Path, case: Case) -> None:
+    folder = volume / case_name(case)
+    folder.mkdir()
+    case(PosixFiles(), str(folder))
+
+
+@pytest.mark.parametrize("has_call", [True, False])
+def test_what_is_written_in_portions_is_whole(has_call: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_PORTION_BYTES", 1000)
+    monkeypatch.setattr(module, "_JOIN_BYTES_MAX", 0)
+    if not has_call:
+        monkeypatch.setattr(module, "_range_sync", lambda: None)
+    for sizes in ([1], [0, 999, 1, 0], [1000, 1000], [2500, 3, 0, 4000]):
+        parts = [bytes([number + 1]) * size for number, size in enumerate(sizes)]
+        file = PosixFiles().create(str(tmp_path / str(sizes)))
+        file.gather(parts)
+        file.sync()
+        file.close()
+        assert (tmp_path / str(sizes)).read_bytes() == b"".join(parts)
+
+
+# --- what only one of them shows ------------------------------------------------------------------------------------
+def test_a_full_device_is_told_apart() -> None:
+    """/dev/full answers every write with ENOSPC."""
+    if not Path("/dev/full").exists():
+        pytest.skip("no /dev/full on this system")
+    from elanus.base.runtime.posix_files import PosixAppendFile
+
+    file = PosixAppendFile(os.open("/dev/full", os.O_WRONLY), "/dev/full")
+    with pytest.raises(DiskFullError):
+        file.append(b"x")
+    with pytest.raises(StorageError):
+        file.append(b"x")
+    file.close()
+
+
+def test_a_folder_in_place_of_a_file_is_a_storage_error(tmp_path: Path) -> None:
+    with pytest.raises(StorageError):
+        PosixFiles().read(str(tmp_path))
+
+
+def test_only_synced_bytes_under_synced_names_survive() -> None:
+    kept, torn, nameless = set(), set(), set()
+    for seed in range(60):
+        disk = ForgettingDisk()
+        disk.make_directory("/d")
+        file = disk.create("/d/a")
+        file.append(b"synced.")
+        file.sync()
+        disk.sync_directory("/d")
+        file.append(b"unsynced")
+        disk.create("/d/b").append(b"x")
+        found = disk.crash(seed)
+        kept.add(found.read("/d/a")[:7])
+        torn.add(len(found.read("/d/a")))
+        nameless.add(found.exists("/d/b"))
+        with pytest.raises(PowerCut):
+            disk.read("/d/a")
+    assert kept == {b"synced."}
+    assert torn == set(range(7, 16))
+    assert nameless == {False, True}
+
+
+def test_a_removed_name_may_come_back_until_its_folder_is_synced() -> None:
+    for sync, expected in ((False, {False, True}), (True, {False})):
+        found = set()
+        for seed in range(20):
+            disk = ForgettingDisk()
+            disk.make_directory("/d")
+            disk.create("/d/a").sync()
+            disk.sync_directory("/d")
+            disk.remove("/d/a")
+            if sync:
+                disk.sync_directory("/d")
+            found.add(disk.crash(seed).exists("/d/a"))
+        assert found == expected
+
+
+def test_bytes_of_a_failed_sync_are_seen_and_lost() -> None:
+    def fail(point: Point) -> None:
+        if point.verb == "sync":
+            raise StorageError("input/output error")
+
+    disk = ForgettingDisk(hook=fail)
+    disk.make_directory("/d")
+    file = disk.create("/d/a")
+    file.append(b"12345678")
+    with pytest.raises(StorageError):
+        file.sync()
+    with pytest.raises(StorageError):
+        file.append(b"9")
+    disk.hook = None
+    disk.sync_directory("/d")
+    assert disk.read("/d/a") == b"12345678"
+    assert disk.crash(0).read("/d/a") == bytes(8)
+
+
+def test_a_full_forgetting_disk_keeps_a_prefix() -> None:
+    disk = ForgettingDisk(capacity_bytes=10)
+    file = disk.create("/a")
+    file.append(b"1234567")
+    assert disk.free_bytes("/") == 3
+    with pytest.raises(DiskFullError):
+        file.append(b"890ab")
+    assert disk.read("/a") == b"1234567890"
+    with pytest.raises(StorageError):
+        file.sync()

@@ -1,0 +1,37 @@
+"""Outcomes of work that goes on without whoever waits for it."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from typing import Any
+
+import pytest
+
+from elanus.base.errors import UnavailableError
+from elanus.base.runtime.futures import open_outcome, settle
+
+
+def test_the_first_outcome_counts_and_one_that_nobody_sees_is_not_reported() -> None:
+    reported: list[dict[str, Any]] = []
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))
+        told, failed, left, unseen = (open_outcome() for _ in range(4))
+        settle(told, 1)
+        settle(told, UnavailableError("late"))
+        assert await told == 1
+        settle(failed, UnavailableError("not now"))
+        settle(failed, 1)
+        with pytest.raises(UnavailableError, match="not now"):
+            await failed
+        left.cancel()
+        settle(left, 1)
+        assert left.cancelled()
+        settle(unseen, UnavailableError("nobody waits"))
+        await asyncio.sleep(0)
+        del unseen
+        gc.collect()
+
+    asyncio.run(main())
+    assert not reported

@@ -1,0 +1,17 @@
+"""Whole numbers as clients spell them."""
+
+from __future__ import annotations
+
+import pytest
+
+from elanus.base.parse_int import whole_number
+
+
+@pytest.mark.parametrize("number", [0, 7, -7, 2**63 - 1, -(2**63)])
+def test_numbers_of_64_bits_are_read(number: int) -> None:
+    assert whole_number(str(number)) == number
+
+
+@pytest.mark.parametrize("text", ["", "-", "--1", "+1", "1.0", " 1", "1_0", "²", "٣", str(2**63), "9" * 5000])
+def test_other_texts_are_none(text: str) -> None:
+    assert whole_number(text) is None

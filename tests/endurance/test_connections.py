@@ -1,0 +1,206 @@
+"""10,000 idle connections and 500 busy ones, half of which are slow or silent: the others are answered as before,
+memory is bounded, and all descriptors come back."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import resource
+import time
+from collections import defaultdict
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+import psutil
+import pytest
+from pymilvus import MilvusClient
+
+from elanus.http import frames
+from elanus.http.frames import frame
+from tests.support.servers import DrillServer
+
+IDLE, BUSY, SLOW = 10_000, 250, 250
+SPARE_DESCRIPTORS = 500
+"""What client and server have open beside connections."""
+AT_ONCE = 100
+"""Connections being made."""
+MEASURED_S = 7.0
+PAUSE_S = 2.0
+"""Between two searches of a connection."""
+SLOW_PAUSE_S = 0.5
+"""Between two pieces that a slow one sends."""
+RATIO_MAX = 2.0
+HIGH_S_MIN = 0.02
+"""Differences below this are the machine's."""
+IDLE_BYTES_MAX = 24 * 1024
+"""Memory of the server for each idle connection."""
+CROWD_BYTES_MAX = 512 * 2**20
+GIVEN_BACK_S_MAX = 5.0
+GREETING = frames.PREFACE + frame(frames.SETTINGS, 0, 0)
+SEARCH = json.dumps({"collectionName": "rows", "data": [[0.5] * 8], "limit": 10}).encode()
+SEARCH_HEAD = b"POST /v2/vectordb/entities/search HTTP/1.1\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n"
+
+Connected = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class Taken(NamedTuple):
+    """Median, 99th percentile in the middle one of the seconds measured, as a pause of the machine spoils but one or
+    two of them, and the server's processor time for each search."""
+
+    middle_s: float
+    high_s: float
+    processor_s: float
+
+    def __str__(self) -> str:
+        return " / ".join(f"{1000 * seconds:.2f}" for seconds in self)
+
+
+class Crowd:
+    """Clients of one server."""
+
+    def __init__(self, port: int, server: psutil.Process) -> None:
+        self._port = port
+        self._server = server
+        self._gate = asyncio.Semaphore(AT_ONCE)
+        self.open: list[asyncio.StreamWriter] = []
+
+    async def connect(self) -> Connected:
+        reader, writer = await asyncio.open_connection("127.0.0.1", self._port, limit=1024)
+        self.open.append(writer)
+        return reader, writer
+
+    async def idle(self, number: int) -> None:
+        """Greets, or asks one thing, and stays."""
+        async with self._gate:
+            reader, writer = await self.connect()
+            if number % 2:
+                writer.write(GREETING)
+                await reader.readexactly(frames.HEAD_BYTES)
+            else:
+                await search(reader, writer)
+
+    async def slow(self, number: int) -> None:
+        """Says nothing, or never the end of its request, or doesn't read what it asks for."""
+        await asyncio.sleep(random.random() * SLOW_PAUSE_S)
+        _, writer = await self.connect()
+        kind = number % 4
+        if kind == 0:
+            return
+        writer.transport.pause_reading()
+        while not writer.is_closing():
+            if kind == 1:
+                writer.write(GREETING if not number else frame(frames.PING, 0, 0, bytes(8)))
+                number = 1
+            elif kind == 2:
+                writer.write(SEARCH_HEAD % 100_000 if number else b" ")
+                number = 0
+            else:
+                writer.write(b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            await asyncio.sleep(SLOW_PAUSE_S)
+
+    async def busy(self, end_s: float, taken_s: dict[int, list[float]]) -> None:
+        """Searches again and again."""
+        reader, writer = await self.connect()
+        await asyncio.sleep(random.random() * PAUSE_S)
+        while time.monotonic() < end_s:
+            begun_s = time.monotonic()
+            await search(reader, writer)
+            taken_s[int(begun_s)].append(time.monotonic() - begun_s)
+            await asyncio.sleep(PAUSE_S)
+
+    async def measure(self) -> Taken:
+        """The busy ones' searches."""
+        taken_s: dict[int, list[float]] = defaultdict(list)
+        before = self._server.cpu_times()
+        await asyncio.gather(*(self.busy(time.monotonic() + MEASURED_S, taken_s) for _ in range(BUSY)))
+        after = self._server.cpu_times()
+        processor_s = after.user + after.system - before.user - before.system
+        every_s = np.concatenate(list(taken_s.values()))
+        high_s = np.median([np.quantile(of_second, 0.99) for of_second in taken_s.values()])
+        return Taken(float(np.median(every_s)), float(high_s), processor_s / len(every_s))
+
+    def leave(self) -> None:
+        """All hang up."""
+        for writer in self.open:
+            writer.transport.abort()
+        self.open.clear()
+
+
+async def search(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    writer.write(SEARCH_HEAD % len(SEARCH) + SEARCH)
+    head = await reader.readuntil(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 200"), head
+    size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0])
+    assert b'"code":0' in await reader.readexactly(size)
+
+
+@pytest.mark.drill
+@pytest.mark.timed
+def test_a_crowd_disturbs_nobody(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    idle = allowed(IDLE, capsys)
+    # A shell gives a thousand descriptors; the server has to ask for more.
+    server = DrillServer(tmp_path / "data", prefix=("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")).wait_ready()
+    try:
+        fill(server)
+        told = asyncio.run(drill(server, idle))
+    finally:
+        server.kill()
+    with capsys.disabled():
+        print(f"\n{told}")
+
+
+def allowed(wanted: int, capsys: pytest.CaptureFixture[str]) -> int:
+    """As many idle connections as this process may have beside the busy ones."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard != resource.RLIM_INFINITY:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        # The server keeps a quarter of its own for files.
+        room = int(0.75 * hard) - BUSY - SLOW - SPARE_DESCRIPTORS
+        if room < wanted:
+            with capsys.disabled():
+                print(f"\n{room} idle connections, not {wanted}: the system allows {hard} descriptors")
+            return room
+    return wanted
+
+
+def fill(server: DrillServer) -> None:
+    client = MilvusClient(server.uri)
+    client.create_collection("rows", 8, consistency_level="Strong")
+    vectors = np.random.default_rng(1).random((1000, 8))
+    client.insert("rows", [{"id": key, "vector": vector} for key, vector in enumerate(vectors)])
+    client.close()
+
+
+async def drill(server: DrillServer, idle: int) -> str:
+    process = psutil.Process(server.process.pid)
+    crowd = Crowd(int(server.address.rpartition(":")[2]), process)
+    before = await crowd.measure()
+    crowd.leave()
+    descriptors, memory_bytes = process.num_fds(), process.memory_info().rss
+    await asyncio.gather(*(crowd.idle(number) for number in range(idle)))
+    each_bytes = (process.memory_info().rss - memory_bytes) / idle
+    slow = [asyncio.create_task(crowd.slow(number)) for number in range(SLOW)]
+    during = await crowd.measure()
+    assert process.num_fds() > idle, "the idle ones are still there"
+    crowd_bytes = process.memory_info().rss - memory_bytes
+    for task in slow:
+        task.cancel()
+    crowd.leave()
+    begun_s = time.monotonic()
+    while process.num_fds() > descriptors:
+        assert time.monotonic() - begun_s < GIVEN_BACK_S_MAX, f"{process.num_fds()} descriptors, {descriptors} before"
+        await asyncio.sleep(0.05)
+    given_back_s = time.monotonic() - begun_s
+    after = await crowd.measure()
+    crowd.leave()
+    told = (
+        f"{idle} idle, {BUSY} busy and {SLOW} slow or silent connections: searches took {before} ms, {during} beside "
+        f"them, {after} after them (median / 99th percentile / processor); {each_bytes / 1024:.1f} KiB for each idle "
+        f"connection, {crowd_bytes / 2**20:.0f} MiB for all; descriptors back after {given_back_s:.2f} s"
+    )
+    assert each_bytes < IDLE_BYTES_MAX, told
+    assert crowd_bytes < CROWD_BYTES_MAX, told
+    assert during.high_s < RATIO_MAX * max(before.high_s, after.high_s, HIGH_S_MIN), told
+    return told

@@ -1,0 +1,17 @@
+"""Rows that go to a server as a file."""
+
+from __future__ import annotations
+
+import pyarrow as pa
+
+from elanus.exchange.bulk_import import alike
+
+
+def test_batches_have_one_type_as_far_as_it_holds_their_values() -> None:
+    """As parts of a file of JSON may have whole numbers alone, or nothing. Each other type would be a file more."""
+    floats, wholes = pa.large_list(pa.float64()), pa.large_list(pa.int64())
+    given = [pa.array([[0.5, 1]], floats), pa.array([[1, 2]], wholes), pa.nulls(1)]
+    given += [pa.array([[1, 2**53 + 1]], wholes), pa.array([[3, 4]], wholes)]
+    found = [batch["v"] for batch in alike(pa.RecordBatch.from_arrays([one], ["v"]) for one in given)]
+    assert [one.type for one in found] == [floats] * 3 + [wholes] * 2
+    assert [one.to_pylist() for one in found] == [one.to_pylist() for one in given]

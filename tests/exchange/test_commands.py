@@ -1,0 +1,128 @@
+"""`elanus import` and `elanus export` as people use them, against a real server."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pymilvus import MilvusClient
+
+from elanus.app.cli import main
+from tests.support.servers import DrillServer
+
+pytestmark = pytest.mark.slow
+FILMS = """id;Title;Year;Rating;Comment
+1;Alien;1979;8,5;In space no one hears you scream
+2;Brazil;1985;7,9;=SUM(A1)
+3;Ran;;8,2;An old lord divides his lands
+"""
+
+
+def run(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[str, str]:
+    """A command that succeeds: what it says on standard output, and beside it."""
+    main(words)
+    said = capsys.readouterr()
+    return said.out, said.err
+
+
+def fails(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+    """A command that is refused: why."""
+    with pytest.raises(SystemExit):
+        main(words)
+    return capsys.readouterr().err
+
+
+def rows_in(path: Path) -> list[dict[str, Any]]:
+    """The objects of a file of JSON lines."""
+    return [json.loads(line) for line in path.read_text().splitlines()]
+
+
+def test_in_and_out(
+    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    films = tmp_path / "films.csv"
+    films.write_text(FILMS)
+    to, back = ("--to", server.uri), ("--from", server.uri)
+    proposed, _ = run(capsys, "import", str(films), *to, "--dry-run")
+    assert 'rating = {type = "DOUBLE"' in proposed and not client.has_collection("films")
+    assert "say --yes" in fails(capsys, "import", str(films), *to)
+    assert "3 rows are in films" in run(capsys, "import", str(films), *to, "--yes")[1]
+    (hits,) = client.search("films", ["lords and lands"], anns_field="words", limit=1, output_fields=["title"])
+    assert hits[0]["entity"]["title"] == "Ran"
+
+    assert "3 rows" in run(capsys, "import", str(films), *to, "--yes")[1]
+    copies = {ending: tmp_path / f"copy.{ending}" for ending in ("jsonl", "csv", "parquet")}
+    for copy in copies.values():
+        assert "3 rows are in" in run(capsys, "export", "films", str(copy), *back)[1]
+    rows = rows_in(copies["jsonl"])
+    assert rows[1] == {"id": 2, "title": "Brazil", "year": 1985, "rating": 7.9, "comment": "=SUM(A1)"}
+    assert "'=SUM(A1)" in copies["csv"].read_text("utf-8-sig")
+    for ending, copy in copies.items():
+        run(capsys, "import", str(copy), *to, "--into", f"from_{ending}", "--yes")
+        run(capsys, "export", f"from_{ending}", str(tmp_path / "again.jsonl"), *back)
+        assert rows_in(tmp_path / "again.jsonl") == rows, ending
+
+    chosen = tmp_path / "one.jsonl"
+    run(capsys, "export", "films", str(chosen), *back, "--filter", "year < 1980", "--columns", "title")
+    assert rows_in(chosen) == [{"title": "Alien"}]
+    assert "has to end in" in fails(capsys, "export", "films", str(tmp_path / "x.doc"), *back)
+
+
+def test_bad_rows(
+    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    films, schema, bad = tmp_path / "bad.csv", tmp_path / "bad.toml", tmp_path / "bad_rows.csv"
+    films.write_text(FILMS.replace("8,2", "great"))
+    proposed, _ = run(capsys, "import", str(films), "--to", server.uri, "--dry-run")
+    assert "Rating is text, not numbers: line 4 has 'great'" in proposed
+    schema.write_text(proposed.replace('rating = {type = "VARCHAR"', 'rating = {type = "DOUBLE"'))
+    command = ("import", str(films), "--to", server.uri, "--schema", str(schema), "--yes")
+    assert "line 4, column Rating: this is no Double: 'great'" in fails(capsys, *command)
+    assert not client.has_collection("bad")
+    assert "2 rows are in bad" in run(capsys, *command, "--skip-bad", str(bad))[1]
+    assert bad.read_text("utf-8-sig").startswith(
+        f"\"{films}, line 4, column Rating: this is no Double: 'great'\",3,Ran,"
+    )
+
+
+def test_into_a_collection_with_a_dynamic_field(
+    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client.create_collection("quick", dimension=2)
+    table = tmp_path / "table.csv"
+    table.write_text('ID,vector,colour\n1,"[0.5, 1]",red\n2,"[1, 2]",blue\n')
+    run(capsys, "import", str(table), "--to", server.uri, "--into", "quick", "--yes")
+    (found,) = client.query("quick", 'colour == "blue"', output_fields=["vector", "colour"], consistency_level="Strong")
+    assert (found["id"], found["vector"]) == (2, [1, 2])
+    for ending in ("parquet", "csv"):
+        copy, made = str(tmp_path / f"copy.{ending}"), f"{ending}_with_more"
+        run(capsys, "export", "quick", copy, "--from", server.uri)
+        run(capsys, "import", copy, "--to", server.uri, "--into", made, "--yes")
+        (found,) = client.query(made, 'colour == "blue"', output_fields=["colour"], consistency_level="Strong")
+        assert found == {"id": 2, "colour": "blue"}, ending
+
+
+def test_a_whole_server(
+    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The collections of one database, and of all."""
+    films, back = tmp_path / "films.csv", tmp_path / "films.jsonl"
+    films.write_text(FILMS)
+    other = DrillServer(tmp_path / "other").wait_ready()
+    try:
+        MilvusClient(other.uri).create_database("cinema")
+        run(capsys, "import", str(films), "--to", other.uri, "--database", "cinema", "--yes")
+        run(capsys, "import", str(films), "--to", other.uri, "--into", "whole_server", "--yes")
+        copy = ("import", other.uri, "--to", server.uri, "--yes")
+        assert run(capsys, *copy, "--database", "cinema")[1] == "3 rows are in cinema.films.\n"
+        run(capsys, "export", "films", str(back), "--from", server.uri, "--database", "cinema")
+        assert [row["title"] for row in rows_in(back)] == ["Alien", "Brazil", "Ran"]
+        assert not client.has_collection("whole_server")
+
+        MilvusClient(server.uri, db_name="cinema").drop_collection("films")
+        told = run(capsys, *copy)[1]
+        assert sorted(told.splitlines()) == ["3 rows are in cinema.films.", "3 rows are in whole_server."]
+    finally:
+        other.kill()

@@ -1,0 +1,52 @@
+"""Listening: Unix sockets, shared ports, ages."""
+
+from __future__ import annotations
+
+import gc
+from pathlib import Path
+from weakref import ref
+
+import grpc
+import pytest
+
+from tests.http.sites import ECHO, serving
+
+
+def test_unix_sockets(tmp_path: Path) -> None:
+    with serving() as served:
+        served.run(served.server.listen_at(str(tmp_path / "s")))
+        with grpc.insecure_channel(f"unix:{tmp_path / 's'}") as channel:
+            assert channel.unary_unary(ECHO)(b"hello", timeout=5) == b"hello"
+
+
+def test_a_port_is_shared_only_by_those_who_say_so() -> None:
+    with serving(shares_port=True) as first:
+        port = first.run(first.server.listen("127.0.0.1", first.port, shares_port=True))
+        assert port == first.port
+        with pytest.raises(OSError, match="in use"):
+            first.run(first.server.listen("127.0.0.1", first.port))
+
+
+def test_connections_of_some_age_are_asked_to_end() -> None:
+    with serving() as served:
+        served.loop.call_soon_threadsafe(served.server.limit_age, 0.2, lambda: 0.5)
+        with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
+            echo = channel.unary_unary(ECHO)
+            assert echo(b"1", timeout=5) == b"1"
+            first = next(iter(served.server._host.connections))
+            served.until(lambda: first not in served.server._host.connections)
+            assert echo(b"2", timeout=5) == b"2"
+
+
+def test_a_connection_that_has_gone_is_not_kept_until_its_age() -> None:
+    with serving() as served:
+        served.loop.call_soon_threadsafe(served.server.limit_age, 0.2, lambda: 3600.0)
+        with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
+            assert channel.unary_unary(ECHO)(b"1", timeout=5) == b"1"
+            first = ref(next(iter(served.server._host.connections)))
+
+        def is_gone() -> bool:
+            gc.collect()
+            return first() is None
+
+        served.until(is_gone)

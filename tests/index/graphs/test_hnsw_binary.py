@@ -1,0 +1,63 @@
+"""HNSW over bits where it is hard: vectors of very different numbers of bits, and many equal ones."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+from elanus.index import registry
+from elanus.index.columns.binary import BinaryVectors
+from elanus.index.contract import Bytes, RowMask, VectorIndex
+from elanus.index.planner import VectorSearch, nearest, search_planned
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType, Metric
+from elanus.testing.conformance.datasets import recall_by_score, twin_best, twin_bit_scores
+
+pytestmark = pytest.mark.slow
+
+DIMENSION = 512
+ROWS = 6000
+K = 10
+
+
+def fingerprints(count: int, random: np.random.Generator) -> Bytes:
+    """Of few bits and of many, in families that share most of theirs."""
+    families = np.random.default_rng(1)
+    bits = families.random((60, DIMENSION)) < families.uniform(0.04, 0.4, (60, 1))
+    is_kept = random.random((count, DIMENSION)) < 0.85
+    added = random.random((count, DIMENSION)) < 0.01
+    return np.packbits((bits[random.integers(0, 60, count)] & is_kept) | added, axis=1)
+
+
+def built(vectors: Bytes, metric: Metric) -> VectorIndex:
+    field = FieldSchema(100, "v", DataType.BINARY_VECTOR, type_params={"dim": str(DIMENSION)})
+    given = {"index_type": "HNSW", "metric_type": metric.value, "M": "16", "efConstruction": "80"}
+    resolved = registry.resolve(registry.validate_definition(given, field), field)
+    return registry.load(memoryview(b"".join(registry.build(resolved, vectors, 1))))
+
+
+@pytest.mark.parametrize("metric", [Metric.HAMMING, Metric.JACCARD])
+def test_families_of_different_weight(metric: Metric) -> None:
+    random = np.random.default_rng(5)
+    vectors, queries = fingerprints(ROWS, random), fingerprints(50, random)
+    index, scores = built(vectors, metric), twin_bit_scores(vectors, queries, metric)
+    column, request = BinaryVectors(vectors), VectorSearch(queries, K, metric)
+    some = random.random(ROWS) < 0.3
+    for keep, found in (
+        (np.ones(ROWS, np.bool_), nearest(index, column, request, K, {"ef": 200})),
+        (some, search_planned(index, column, request, RowMask.of(some))),
+    ):
+        truth = twin_best(scores, K, metric, keep)
+        assert recall_by_score(found, scores, truth, metric) >= 0.95
+        own = np.take_along_axis(scores, found.rows, axis=1)
+        np.testing.assert_allclose(found.scores, own, atol=1e-6)
+
+
+def test_every_row_equal() -> None:
+    """The graph has nothing to go by, and no row may come twice; however many rows are to be kept in mind."""
+    vectors = np.repeat(fingerprints(1, np.random.default_rng(6)), 3000, axis=0)
+    index = built(vectors, Metric.HAMMING)
+    for params in ({}, {"ef": 2**31 - 1}):
+        found = nearest(index, BinaryVectors(vectors), VectorSearch(vectors[:1], K, Metric.HAMMING), K, params)
+        assert found.scores.tolist() == [[0.0] * K]
+        assert len(set(found.rows[0])) == K

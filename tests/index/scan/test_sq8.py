@@ -1,0 +1,103 @@
+"""Exact search by way of byte codes: the rows and the bits of scores that a search of the vectors gives."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pytest
+from hypothesis import assume, given, settings
+from hypothesis import strategies as st
+
+from elanus.index import planner, registry
+from elanus.index.compiled.byte_scan import scan_codes
+from elanus.index.contract import BestRows, Floats, ResolvedIndex, RowMask
+from elanus.index.scan.brute_force import search_exact
+from elanus.index.scan.faiss_kernels import faiss_metric
+from elanus.index.scan.refine import scalar_codes
+from elanus.index.scan.sq8 import ByteCoded, ByteCodes, search_coded
+from elanus.index.vectors import Vectors, normalised
+from elanus.model.types import Metric
+
+METRICS = st.sampled_from([Metric.L2, Metric.IP, Metric.COSINE])
+
+
+def made(seed: int, rows: int, dimension: int, offset: float = 0.0) -> Floats:
+    """Rows in clusters, some of them the same."""
+    chance = np.random.default_rng(seed)
+    centres = chance.normal(size=(7, dimension))
+    vectors = centres[chance.integers(0, 7, rows)] + 0.3 * chance.normal(size=(rows, dimension)) + offset
+    vectors[::5] = vectors[0]
+    return vectors.astype(np.float32)
+
+
+@settings(max_examples=80, deadline=None)
+@given(
+    metric=METRICS,
+    dimension=st.sampled_from([1, 3, 16, 130]),
+    offset=st.sampled_from([0.0, 5.0, -300.0]),
+    far=st.sampled_from([0.0, 1.0, 1000.0, 1e20]),
+    share=st.sampled_from([0.1, 0.7, 1.0]),
+    k=st.sampled_from([1, 5, 29]),
+    seed=st.integers(0, 1000),
+)
+def test_codes_find_what_the_vectors_do(
+    metric: Metric, dimension: int, offset: float, far: float, share: float, k: int, seed: int
+) -> None:
+    vectors = made(seed, 400, dimension, offset)
+    queries = vectors[:2] + np.float32(far) * made(seed + 1, 2, dimension)
+    keep = np.random.default_rng(seed).random(len(vectors)) < share
+    storage = scalar_codes(normalised(vectors) if metric is Metric.COSINE else vectors, faiss_metric(metric), "BYTE")
+    codes, column, mask = ByteCodes.of(storage, storage), Vectors(vectors), RowMask.of(keep)
+    assume(mask.count > k)
+    found = search_coded(codes, column, queries, k, metric, mask)
+    wanted = search_exact(column, queries, k, metric, mask)
+    assert found.rows.tolist() == wanted.rows.tolist()
+    assert found.scores.tobytes() == wanted.scores.tobytes()
+
+
+def test_few_rows_are_scored_from_their_vectors() -> None:
+    vectors = normalised(made(3, 4000, 64))
+    storage = scalar_codes(vectors, faiss_metric(Metric.COSINE), "BYTE")
+    for metric in (Metric.L2, Metric.COSINE):
+        likely = ByteCodes.of(storage, storage).likely(vectors[7], 100, metric, None)
+        assert 100 <= len(likely) < 1600  # of which 800 are the same
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_distance", [True, False])
+def test_the_kernel_is_its_twin(is_distance: bool) -> None:
+    pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
+    chance = np.random.default_rng(2)
+    codes = chance.integers(0, 256, (500, 37), np.uint8)
+    codes.flags.writeable = False
+    query = (200 * chance.random(37)).astype(np.float32)
+    found, twin = (way(codes, query, is_distance) for way in (scan_codes.compiled, scan_codes.twin))
+    np.testing.assert_allclose(found, twin, rtol=1e-5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("metric", [Metric.L2, Metric.IP, Metric.COSINE])
+def test_a_graph_over_bytes_lends_its_codes(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
+    """To searches for the very best rows, and to those for so many that a walk takes longer."""
+    pytest.importorskip("numba", reason="numba is not installed: codes are not looked through")
+    vectors = made(4, 3000, 96) + made(5, 3000, 96)[::-1]
+    built = ResolvedIndex("HNSW", metric, {"M": 8, "efConstruction": 20}, True)
+    index = registry.load(memoryview(b"".join(registry.build(built, vectors, 1))))
+    assert isinstance(index, ByteCoded)
+    assert index.byte_codes is not None
+    scan_codes(index.byte_codes.codes[:1], np.zeros(96, np.float32), False)  # compiles it
+    column, query, asked = Vectors(vectors), vectors[5:6] + np.float32(0.1), list[int]()
+
+    def recorded(codes: ByteCodes, vectors: Vectors, queries: Floats, k: int, *more: Any) -> BestRows:
+        asked.append(k)
+        return search_coded(codes, vectors, queries, k, *more)
+
+    monkeypatch.setattr(planner, "coded_cost_us", lambda *sizes: 0.0)
+    monkeypatch.setattr(planner, "search_coded", recorded)
+    for k, params in ((10, {planner.EXACT: True}), (900, {})):
+        found = planner.search_planned(index, column, planner.VectorSearch(query, k, metric, params))
+        wanted = search_exact(column, query, k, metric)
+        assert found.rows.tolist() == wanted.rows.tolist()
+        assert found.scores.tobytes() == wanted.scores.tobytes()
+    assert asked == [10, 900]

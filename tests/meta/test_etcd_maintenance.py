@@ -1,0 +1,227 @@
+"""The upkeep of real etcds: old ones are refused, and a day's changes leave a small file."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import subprocess
+import sys
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from elanus.app.config.store_urls import open_meta
+from elanus.base.errors import UnavailableError
+from elanus.base.limits import KIB, MIB
+from elanus.base.runtime.interfaces import Clock, Doors
+from elanus.base.runtime.system import real_doors
+from elanus.meta.etcd import open_etcd
+from elanus.meta.etcd_client import Options
+from elanus.meta.etcd_maintenance import (
+    CHANGES_MIN,
+    HISTORY_BYTES_MAX,
+    HURRIED_S,
+    LOOK_S,
+    EtcdStatus,
+    EtcdUpkeep,
+    History,
+    UnsafeEtcdError,
+    check_version,
+)
+from elanus.meta.store import CompactedError, Put
+from elanus.objects.remote import StoreRefusesError
+from tests.meta.etcd_worlds import etcdctl
+from tests.support.services import Service, start_etcd
+
+DAY_S = 86400
+SIZE_BYTES_MAX = 128 * MIB
+"""What docs/deployment.md promises, for little that lives."""
+
+
+def play(scenario: Callable[[Doors], Coroutine[Any, Any, None]]) -> None:
+    async def main() -> None:
+        failures: list[object] = []
+        doors = real_doors(lambda *failure: failures.append(failure))
+        try:
+            await scenario(doors)
+        finally:
+            await doors.stop_tasks()
+            doors.close()
+        assert not failures, failures
+
+    asyncio.run(main())
+
+
+# --- versions -------------------------------------------------------------------------------------------------------
+@pytest.mark.parametrize("version", ["3.4.21", "3.4.23", "3.5.5", "3.5.21", "3.6.0", "4.0.1", "3.5.5-alpha", "unknown"])
+def test_an_etcd_that_syncs_first_is_taken(version: str) -> None:
+    check_version(version)
+
+
+@pytest.mark.parametrize(
+    ("version", "better"), [("3.5.4", "3.5.5"), ("3.5.0", "3.5.5"), ("3.4.20", "3.4.21"), ("3.3.25", "3.4.21")]
+)
+def test_one_that_does_not_is_refused_with_what_to_take(version: str, better: str) -> None:
+    with pytest.raises(UnsafeEtcdError, match=f"etcd {version} .* take {better} or later"):
+        check_version(version)
+
+
+@pytest.mark.slow
+def test_a_user_whom_it_does_not_know_is_refused_for_good(own_etcd: Service) -> None:
+    for words in (("user", "add", "root:secret"), ("user", "grant-role", "root", "root"), ("auth", "enable")):
+        etcdctl(own_etcd, *words)
+
+    async def scenario(doors: Doors) -> None:
+        with pytest.raises(StoreRefusesError, match="give a user"):
+            await open_meta(doors, f"etcd://root:wrong@127.0.0.1:{own_etcd.port}/p", {})
+
+    play(scenario)
+
+
+# --- history --------------------------------------------------------------------------------------------------------
+def status(revision: int, used_bytes: int = 0) -> EtcdStatus:
+    return EtcdStatus("3.6.0", revision, used_bytes, used_bytes, 0, ())
+
+
+def test_history_is_kept_for_its_time_and_forgotten_then() -> None:
+    history = History(300.0)
+    due = [history.due(10.0 * step, status(1 + 100 * step)) for step in range(100)]
+    assert due[:30] == [0] * 30, "nothing is known of the time before"
+    for step, revision in enumerate(due):
+        assert revision == 0 or revision == 1 + 100 * (step - 30)
+    compactions = [revision for revision in due if revision]
+    assert len(compactions) > 5
+    assert all(later - earlier >= CHANGES_MIN for earlier, later in itertools.pairwise(compactions))
+
+
+def test_a_large_etcd_keeps_less() -> None:
+    history = History(300.0)
+    due = [history.due(10.0 * step, status(1 + 1000 * step, HISTORY_BYTES_MAX + 1)) for step in range(10)]
+    assert due[int(HURRIED_S / 10) + 1] == 1001
+
+
+def test_an_older_copy_of_the_data_begins_anew() -> None:
+    history = History(10.0)
+    assert [history.due(float(now_s), status(revision)) for now_s, revision in ((0, 5000), (10, 6000), (20, 10))] == [
+        *(0, 5000, 0)
+    ]
+    assert history.due(30.0, status(5000)) == 0
+
+
+@pytest.fixture
+def quick_etcd(tmp_path: Path) -> Any:
+    """One that leaves syncing to the system."""
+    service = start_etcd(tmp_path, "--unsafe-no-fsync")
+    yield service
+    service.kill()
+
+
+@pytest.mark.slow
+def test_what_is_compacted_is_gone_and_what_lives_stays(quick_etcd: Service) -> None:
+    async def scenario(doors: Doors) -> None:
+        options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
+        store = await open_etcd(doors, options)
+        revisions = [(await store.transact((), [Put("a", b"%d" % number)])).revision for number in range(5)]
+        async with EtcdUpkeep(doors, options) as upkeep:
+            assert (await upkeep.status()).revision == revisions[-1]
+            for _ in range(2):
+                await upkeep.compact(revisions[-1])
+        with pytest.raises(CompactedError):
+            await anext(aiter(store.watch("a", revisions[0])))
+        assert [item.value for item in await store.range("")] == [b"4"]
+        await store.close()
+
+    play(scenario)
+
+
+@pytest.mark.drill
+def test_the_active_coordinator_compacts(quick_etcd: Service, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "elanus", "run", "coordinator", "--metrics-port", "-1", "--until-eof"]
+    command += ["--meta", f"etcd://127.0.0.1:{quick_etcd.port}/elanus", "--store", f"file://{tmp_path}/objects"]
+    command += ["--set", "cluster.meta_history_s=5"]
+
+    async def scenario(doors: Doors) -> None:
+        store = await open_etcd(doors, Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="other"))
+        first = (await store.transact((), [Put("a", b"")])).revision
+        for _ in range(CHANGES_MIN):
+            await store.transact((), [Put("a", b"")])
+        with pytest.raises(CompactedError):
+            while True:
+                changes = store.watch("a", first)
+                await anext(aiter(changes))
+                await changes.aclose()
+                await asyncio.sleep(0.5)
+        await store.close()
+
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as coordinator:
+        try:
+            play(lambda doors: asyncio.wait_for(scenario(doors), 90))
+        finally:
+            coordinator.kill()
+
+
+class Hastened:
+    """A clock on which a day passes in `day_s`."""
+
+    def __init__(self, clock: Clock, day_s: float) -> None:
+        self._clock = clock
+        self._factor = DAY_S / day_s
+
+    def now_ms(self) -> int:
+        return self._clock.now_ms()
+
+    def monotonic_s(self) -> float:
+        return self._clock.monotonic_s() * self._factor
+
+    async def sleep(self, seconds: float) -> None:
+        await self._clock.sleep(seconds / self._factor)
+
+
+@pytest.mark.drill
+@pytest.mark.alone
+def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Service) -> None:
+    """As many bytes as a cluster writes in a day that flushes 2.6 times a second, in one change a second, and a process
+    that comes and goes every minute. All of it as fast as etcd takes it, while a clock hastens through the day."""
+    changes, value, keys, at_once = DAY_S, b"x" * 20 * KIB, 200, 16
+    options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
+    sizes: list[int] = []
+
+    async def write(doors: Doors, numbers: range) -> None:
+        store = await open_etcd(doors, options)
+        for number in numbers:
+            await store.transact((), [Put(f"shard/{number % keys}", value)])
+        await store.close()
+
+    async def come_and_go(doors: Doors, count: int) -> None:
+        for number in range(count):
+            store = await open_etcd(doors, options)
+            await store.transact((), [Put(f"node/{number}", b"x", await store.grant(15))])
+            await store.close()
+
+    async def keep(history: History, upkeep: EtcdUpkeep, clock: Hastened) -> None:
+        while True:
+            with suppress(UnavailableError):
+                await history.look(upkeep, clock.monotonic_s())
+            await clock.sleep(LOOK_S)
+
+    async def measure(upkeep: EtcdUpkeep) -> None:
+        while True:
+            sizes.append((await upkeep.status()).size_bytes)
+            await asyncio.sleep(0.5)
+
+    async def scenario(doors: Doors) -> None:
+        async with EtcdUpkeep(doors, options) as upkeep:
+            clock = Hastened(doors.clock, day_s=180)
+            others = [doors.tasks.spawn(keep(History(300.0), upkeep, clock), name="history")]
+            others.append(doors.tasks.spawn(measure(upkeep), name="sizes"))
+            writers = [write(doors, range(first, changes, at_once)) for first in range(at_once)]
+            await asyncio.gather(*writers, come_and_go(doors, DAY_S // 60))
+            for one in others:
+                one.cancel()
+
+    play(scenario)
+    print(f"\nlargest file: {max(sizes) / MIB:.0f} MiB after {changes * len(value) / MIB:.0f} MiB of changes")
+    assert max(sizes) < SIZE_BYTES_MAX

@@ -1,0 +1,355 @@
+"""Imports of files: all rows or none, once, whatever dies meanwhile, and nothing left behind."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import Iterable
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from elanus.app.server.roles import Roles
+from elanus.base.errors import ElanusError
+from elanus.base.limits import META_VALUE_BYTES_MAX, REASON_LENGTH_MAX
+from elanus.meta.catalog import fetch_all
+from elanus.meta.records import SHARDS, ShardPointer, decode
+from elanus.model.errors import ImportFailedError, PartitionNotFoundError, UnsupportedError
+from elanus.model.imports import (
+    WAIT_FOR_INDEX,
+    ImportJobReply,
+    ImportJobsRequest,
+    ImportRequest,
+    ImportState,
+    timeout_s_of,
+)
+from elanus.model.requests import CollectionRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.segment import IndexFile, Manifest
+from elanus.model.types import DataType
+from elanus.nodes.data import imports
+from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.contracts import BuildTask
+from elanus.objects import paths
+from elanus.objects.checksums import read_verified
+from elanus.objects.posix import PosixObjectStore
+from elanus.objects.store import Content, size_of
+from elanus.rows import files
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
+from elanus.testing.harness.standalone import Options, World, outcome, play
+from tests.nodes.node_calls import VALUE, VECTOR, Client, refused, row, rows
+
+AUTO_ID = FieldSchema(0, "id", DataType.INT64, is_primary=True, auto_id=True)
+GROUP = FieldSchema(0, "group", DataType.VARCHAR, is_partition_key=True, type_params={"max_length": "8"})
+
+
+async def _put(world: World, name: str, many: Iterable[dict[str, Any]]) -> None:
+    await world.process.objects.put(name, json.dumps({"rows": list(many)}).encode())
+
+
+async def _begin(world: World, *names: str, **more: Any) -> int:
+    request = ImportRequest(collection="c", groups=tuple((name,) for name in names), **more)
+    return await world.proxy.begin_import(request)
+
+
+async def _job(world: World, job_id: int) -> ImportJobReply:
+    (reply,) = await world.proxy.import_jobs(ImportJobsRequest(job_id=job_id))
+    return reply
+
+
+async def _ended(world: World, job_id: int) -> ImportJobReply:
+    while not (reply := await _job(world, job_id)).state.is_over:
+        await world.sleep(0.1)
+    return reply
+
+
+async def _check_no_leftovers(world: World) -> None:
+    """Every file of a segment is named by its shard's manifest, or by the one before."""
+    await world.settle()
+    process = world.process
+    named: set[str] = set()
+    for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
+        for file in (stored.record.file, stored.record.previous):
+            if file is not None:
+                manifest = decode(Manifest, await read_verified(process.doors, process.objects, file), file.key)
+                named |= {one.key for one in manifest.files}
+        assert not process.leader.placement.shards[stored.record.vchannel].manifest.imports
+    there = await process.objects.list(paths.COLLECTIONS_PREFIX)
+    assert {key for key in there if "/segments/" in key} - named == set()
+
+
+def test_rows_of_files_come_beside_those_that_are_there() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=3)
+        await client.insert(rows(range(5)))
+        await _put(world, "import/a.json", rows(range(100, 200), 7))
+        await _put(world, "import/b.json", rows(range(200, 230), 8))
+        reply = await _ended(world, await _begin(world, "import/a.json", "/import/b.json"))
+        assert (reply.state, reply.row_count, reply.progress) == (ImportState.COMPLETED, 130, 100)
+        expected = {**dict.fromkeys(range(5), 0), **dict.fromkeys(range(100, 200), 7)}
+        assert await client.values() == {**expected, **dict.fromkeys(range(200, 230), 8)}
+        assert (await client.search([150.0, 0.0], 1))[0][0] == 150
+        await client.delete_ids([150])
+        assert await client.count() == 134
+        await world.restart()
+        assert await client.count() == 134
+        await _check_no_leftovers(world)
+
+    _play(scenario)
+
+
+def _play(scenario: Any, seed: int = 0, **options: Any) -> None:
+    """Without the checks that hold every row against the log: these rows are not in it."""
+    play(scenario, Options(codec=True, **options), seed=seed)
+
+
+def test_what_was_written_since_is_newer() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(20)))
+        await client.delete_ids(range(20))
+        await _put(world, "a.json", rows(range(40), 1))
+        job_id = await _begin(world, "a.json")
+        await client.delete_ids([0, 1])
+        await client.upsert([row(2, 9), row(3, 9)])
+        await client.flush()
+        await client.compact()
+        assert (await _ended(world, job_id)).state is ImportState.COMPLETED
+        assert await client.values() == {2: 9, 3: 9, **dict.fromkeys(range(4, 40), 1)}
+
+    _play(scenario)
+
+
+def test_automatic_keys_and_partitions() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(AUTO_ID, VECTOR, VALUE, GROUP))
+        await client.create(shard_count=2)
+        many = [{"vector": [n, 0], "value": n, "group": f"g{n % 5}"} for n in range(50)]
+        await _put(world, "a.json", many)
+        assert (await _ended(world, await _begin(world, "a.json"))).row_count == 50
+        found = await client.rows("id > 0", ("id", "value"))
+        assert sorted(one["value"] for one in found) == list(range(50))
+        assert len({one["id"] for one in found}) == 50
+        assert await client.count('group == "g3"') == 10
+        await refused(_begin(world, "a.json", partition="p"), ImportFailedError, "not allow to set partition name")
+
+    _play(scenario)
+
+
+def test_a_wrong_row_ends_the_job_and_leaves_nothing() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await _put(world, "good.json", rows(range(10)))
+        await _put(world, "bad.json", [*rows(range(20, 25)), {"id": 1, "vector": [1.0], "value": 1}])
+        reply = await _ended(world, await _begin(world, "good.json", "bad.json"))
+        assert reply.state is ImportState.FAILED
+        assert "bad.json" in reply.reason
+        reply = await _ended(world, await _begin(world, "missing.parquet"))
+        assert "missing.parquet" in reply.reason
+        await _put(world, "wide.json", [{**row(1), "x" * META_VALUE_BYTES_MAX: 1}])
+        reply = await _ended(world, await _begin(world, "wide.json"))
+        assert (reply.state, len(reply.reason)) == (ImportState.FAILED, REASON_LENGTH_MAX), "its end can be stored"
+        assert await client.count() == 0
+        await _check_no_leftovers(world)
+        jobs = await world.proxy.import_jobs(ImportJobsRequest(collection="c"))
+        assert [one.state for one in jobs] == [ImportState.FAILED] * 3
+
+    _play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("", 0), ("300s", 300), ("1h30m", 5400), ("1.5m500ms", 90.5), (".5h", 1800)]
+)
+def test_times_are_read_as_go_writes_them(text: str, seconds: float) -> None:
+    assert timeout_s_of({"timeout": text}) == seconds
+
+
+def test_requests_that_are_refused() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await refused(_begin(world, "a.txt"), ImportFailedError, "unexpected file type, files=[a.txt]")
+        await refused(_begin(world), ImportFailedError, "unexpected file type, files=[]")
+        await refused(_begin(world, "collection/1/x.parquet"), ImportFailedError, "is not a file to import")
+        await refused(_begin(world, "../x.parquet"), ImportFailedError, "is not a file to import")
+        await refused(_begin(world, "a.json", options={"backup": "true"}), UnsupportedError, "backup")
+        await refused(_begin(world, "a.json", options={WAIT_FOR_INDEX: "no"}), ImportFailedError, "true or false")
+        for wrong in (".s", "5", "1²s", "1h5"):
+            await refused(
+                _begin(world, "a.json", options={"timeout": wrong}), ImportFailedError, "is no time like 300s"
+            )
+        await refused(_begin(world, "a.json", partition="p"), PartitionNotFoundError)
+        request = ImportRequest(collection="c", groups=(("a.parquet", "b.parquet"),))
+        await refused(world.proxy.begin_import(request), ImportFailedError, "accepts only one file")
+        await refused(_job(world, 5), ImportFailedError, "import job does not exist, jobID=5")
+
+    _play(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_a_kill_at_any_step_leaves_all_rows_or_none(seed: int) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        expected: list[int] = []
+        for turn in range(12):
+            keys = range(turn * 100, turn * 100 + 20)
+            await _put(world, f"a{turn}.json", rows(keys[:12]))
+            await _put(world, f"b{turn}.json", rows(keys[12:]))
+            before = {one.job_id for one in await world.proxy.import_jobs(ImportJobsRequest())}
+            beginning = asyncio.ensure_future(outcome(_begin(world, f"a{turn}.json", f"b{turn}.json")))
+            for _ in range(world.process.doors.random.below(260)):
+                await asyncio.sleep(0)
+            await world.crash(power_seed=turn)
+            beginning.cancel()
+            jobs = [one for one in await world.proxy.import_jobs(ImportJobsRequest()) if one.job_id not in before]
+            assert len(jobs) <= 1
+            for job in jobs:
+                assert (await _ended(world, job.job_id)).state is ImportState.COMPLETED
+                expected += keys
+            assert await client.ids() == expected
+            assert await client.count() == len(expected)
+        assert len(expected) > 0
+        await _check_no_leftovers(world)
+
+    _play(scenario, seed)
+
+
+@pytest.mark.parametrize("shard_count", [1, 3])
+def test_a_large_file_becomes_several_segments(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two at a time, of rows that are in order and of others."""
+    monkeypatch.setattr(files, "TABLE_PIECE_ROWS_MAX", 100)
+    monkeypatch.setattr(imports, "BUFFER_BYTES_MAX", 16_000)
+    ordered = rows(range(1500))
+    tables = {"ordered": ordered, "mixed": random.Random(1).sample(ordered, len(ordered))}
+
+    async def scenario(world: World) -> None:
+        for name, many in tables.items():
+            client, sink = Client(world, name), pa.BufferOutputStream()
+            await client.create(shard_count=shard_count)
+            pq.write_table(pa.Table.from_pylist(many), sink, row_group_size=250)
+            await world.process.objects.put(f"{name}.parquet", sink.getvalue().to_pybytes())
+            request = ImportRequest(collection=name, groups=((f"{name}.parquet",),))
+            assert (await _ended(world, await world.proxy.begin_import(request))).row_count == len(many)
+            assert await client.ids() == list(range(len(many)))
+            assert [(await client.search([n, 0.0], 1))[0][0] for n in (0, 777, 1499)] == [0, 777, 1499]
+        shards = world.process.leader.placement.shards.values()
+        counts = [entry.row_count for shard in shards for entry in shard.manifest.segments]
+        assert len(counts) >= 6 and sum(counts) == 2 * len(ordered)
+
+    _play(scenario, compacts=False)
+
+
+def test_a_file_that_changes_under_its_import_ends_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Vectors of Arrow's files are written from where they lie, after their checksum was taken."""
+    put, sink = PosixObjectStore.put, pa.BufferOutputStream()
+    table = pa.Table.from_pylist(rows(range(20)))
+    with pa.ipc.new_file(sink, table.schema) as writer:
+        writer.write_table(table)
+
+    async def put_changed(self: PosixObjectStore, key: str, data: Content) -> None:
+        await put(self, key, bytes(size_of(data)) if "/vector-" in key else data)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await world.process.objects.put("a.arrow", sink.getvalue().to_pybytes())
+        with monkeypatch.context() as patch:
+            patch.setattr(PosixObjectStore, "put", put_changed)
+            reply = await _ended(world, await _begin(world, "a.arrow"))
+        assert reply.state is ImportState.FAILED and "a.arrow changed while it was imported" in reply.reason
+        assert (await _ended(world, await _begin(world, "a.arrow"))).state is ImportState.COMPLETED
+        assert await client.count() == 20
+
+    _play(scenario)
+
+
+class HeldNode(DataNode):
+    """Builds no index before it is let."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.held = asyncio.Event()
+
+    async def build(self, task: BuildTask) -> IndexFile:
+        await self.held.wait()
+        return await super().build(task)
+
+
+class HeldRoles(Roles):
+    data_kind = HeldNode
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("waits", [True, False])
+def test_rows_are_seen_before_their_index_is_built_if_so_asked(waits: bool) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="HNSW")
+        await _put(world, "a.json", rows(range(2000)))
+        job_id = await _begin(world, "a.json", options={} if waits else {WAIT_FOR_INDEX: "false"})
+        await world.sleep(30)
+        assert (await _job(world, job_id)).state is (ImportState.IMPORTING if waits else ImportState.COMPLETED)
+        assert await client.count() == (0 if waits else 2000)
+        node = world.process.data
+        assert isinstance(node, HeldNode)
+        node.held.set()
+        await _ended(world, job_id)
+        await client.wait_indexed()
+        assert await client.count() == 2000
+
+    play(scenario, Options(codec=True), parts=HeldRoles)
+
+
+def test_an_import_is_older_than_what_empties_its_collection() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await _put(world, "a.json", rows(range(10)))
+        job_id = await _begin(world, "a.json")
+        await world.proxy.truncate_collection(CollectionRequest(collection="c"))
+        await _ended(world, job_id)
+        assert await client.count() == 0
+        job_id = await _begin(world, "a.json")
+        await client.drop()
+        assert (await _ended(world, job_id)).state is ImportState.FAILED
+
+    _play(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["data", "coordinator", "streaming"])
+def test_an_import_goes_on_where_a_process_of_a_cluster_died(role: str) -> None:
+    chance = random.Random(role)
+
+    async def scenario(world: ClusterWorld) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await client.insert(rows(range(5)))
+        names = [f"import/{number}.json" for number in range(4)]
+        for number, name in enumerate(names):
+            many = rows(range(100 * number, 100 * number + 50), 3)
+            await world.objects.put(name, json.dumps({"rows": many[5:]}).encode())
+        request = ImportRequest(collection="c", groups=tuple((name,) for name in names))
+        job_id = await world.proxy.begin_import(request)
+        for _ in range(chance.randrange(300)):
+            await asyncio.sleep(0)
+        await world.kill(world.active if role == "coordinator" else f"{role} 1")
+        await world.join(role)
+        while True:
+            reply = await outcome(world.proxy.import_jobs(ImportJobsRequest(job_id=job_id)))
+            if not isinstance(reply, ElanusError) and reply[0].state.is_over:
+                break
+            await world.sleep(0.5)
+        assert (reply[0].state, reply[0].row_count) == (ImportState.COMPLETED, 180)
+        assert await client.count() == 185
+
+    for seed in range(3):
+        play_cluster(scenario, ClusterOptions(data=2, coordinators=2, streaming=2), seed=seed)

@@ -1,0 +1,658 @@
+"""Background tasks side by side, and compactions that somebody asks for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import pairwise
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+
+from elanus.app.server.roles import Roles
+from elanus.base.errors import TooLargeError
+from elanus.base.runtime.interfaces import Doors
+from elanus.index.scan import interim
+from elanus.index.scan.interim import InterimIndex
+from elanus.index.scan.two_bit import CoarseCodes
+from elanus.meta.manifests import Manifests
+from elanus.model.channel import ORIGIN
+from elanus.model.errors import BadParameterError
+from elanus.model.requests import (
+    CollectionRequest,
+    CompactionState,
+    CompactReply,
+    CompactRequest,
+    IndexReply,
+    IndexRequest,
+    SegmentInfo,
+)
+from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry, TextFile
+from elanus.model.types import CompactionStatus, DataType, IndexStatus
+from elanus.nodes import task_cost
+from elanus.nodes.coordinator.jobs.compaction_policy import (
+    CompactionPolicy,
+    Defined,
+    drop_files,
+    merged_soon,
+    plan_compactions,
+    plan_rewrites,
+    replace_segments,
+)
+from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
+from elanus.nodes.coordinator.jobs.task_slots import Workers
+from elanus.nodes.data.memory import TaskMemory
+from elanus.nodes.data.node import DataNode
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
+from elanus.nodes.query import node as query_node
+from elanus.testing.fakes.virtual_time import run as virtual
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
+from elanus.testing.harness.standalone import Options, World
+from tests.nodes.node_calls import FIELDS, ID, Client, refused, rows, run
+
+ROWS = 2000
+FEW = 1100
+"""Just enough for an index."""
+MIB = 1 << 20
+CLUSTERED = tuple(msgspec.structs.replace(field, is_clustering_key=field.name == "value") for field in FIELDS)
+
+
+# --- short tasks beside long ones -----------------------------------------------------------------------------------
+class HeldNode(DataNode):
+    """Its long tasks go on until they are let go."""
+
+    most_at_once = 0
+    long_tasks = 0
+    merge_count = 0
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.held = asyncio.Event()
+
+    async def build(self, task: BuildTask) -> IndexFile:
+        if task.definition.field_name != "vector":
+            return await super().build(task)
+        return await self._hold(lambda: super(HeldNode, self).build(task))
+
+    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+        self.merge_count += 1
+        return await self._hold(lambda: super(HeldNode, self).compact(task))
+
+    async def _hold(self, call: Callable[[], Any]) -> Any:
+        self.long_tasks += 1
+        self.most_at_once = max(self.most_at_once, self.long_tasks)
+        try:
+            await self.held.wait()
+            return await call()
+        finally:
+            self.long_tasks -= 1
+
+
+class HeldRoles(Roles):
+    data_kind = HeldNode
+
+
+async def _index(client: Client, field: str) -> IndexReply:
+    (reply,) = await client.proxy.describe_index(IndexRequest(collection=client.name, field=field))
+    return reply
+
+
+def _node(world: World) -> HeldNode:
+    node = world.process.data
+    assert isinstance(node, HeldNode)
+    return node
+
+
+@pytest.mark.slow
+def test_a_small_index_is_built_beside_long_work(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    # By the estimate, 16 kB of vectors and a merge take longer than that, an index of their scalars does not.
+    monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.002)
+
+    async def scenario(world: World) -> None:
+        clients = [Client(world, name) for name in ("one", "two", "three")]
+        for client in clients:
+            await client.create(load=False, index_type="FLAT" if client is clients[2] else "HNSW")
+            await client.insert(rows(range(ROWS)))
+            await client.flush()
+        await clients[2].proxy.compact(CompactRequest(collection="three"))
+        await world.sleep(30)
+        for client in clients[:2]:
+            await client.index("value", {"index_type": "STL_SORT"})
+        await world.sleep(1)
+        for client in clients[:2]:
+            assert (await _index(client, "value")).state is IndexStatus.FINISHED
+            assert (await _index(client, "vector")).state is IndexStatus.IN_PROGRESS
+        assert _node(world).most_at_once == 1, "long tasks run one at a time"
+        _node(world).held.set()
+        for client in clients:
+            await client.wait_indexed()
+
+    composed(scenario, parts=HeldRoles)
+
+
+def test_short_tasks_overtake_and_no_task_waits_for_ever() -> None:
+    async def scenario(world: World) -> None:
+        leader = world.process.leader
+        workers = Workers(leader.ground, leader.peers, lambda shard, token: None)
+        done: list[str] = []
+
+        async def task(name: str, lasts_s: float) -> None:
+            async def begin(node: Data, token: str) -> None:
+                await world.sleep(lasts_s)
+                done.append(name)
+
+            await workers.run("shard", lasts_s, begin)
+
+        async def stream() -> None:
+            for number in range(10):
+                waiting.append(asyncio.ensure_future(task(f"later {number}", 20)))
+                await world.sleep(15)
+
+        waiting = [asyncio.ensure_future(task(name, lasts_s)) for name, lasts_s in (("a", 50), ("b", 90), ("c", 30))]
+        waiting += [asyncio.ensure_future(task("short", 1))]
+        await stream()
+        await asyncio.gather(*waiting)
+        assert done[:3] == ["short", "a", "later 0"]
+        assert done.index("c") < done.index("b") < done.index("later 9")
+
+    run(scenario)
+
+
+# --- hand-overs -----------------------------------------------------------------------------------------------------
+class Witness(DataNode):
+    """Notes each segment that gets an index of its vectors, and whether a manifest named it by then."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.built: list[tuple[int, bool]] = []
+        self.placement: Any = None
+
+    async def build(self, task: BuildTask) -> IndexFile:
+        state = await self.placement.shard(task.vchannel)
+        self.built.append((task.entry.segment_id, state.manifest.segment(task.entry.segment_id) is not None))
+        return await super().build(task)
+
+
+class WitnessRoles(Roles):
+    data_kind = Witness
+
+
+def _witness(world: World) -> Witness:
+    node = world.process.data
+    assert isinstance(node, Witness)
+    node.placement = world.process.leader.placement
+    return node
+
+
+@pytest.mark.slow
+def test_a_merged_segment_has_its_index_before_it_replaces_others() -> None:
+    async def scenario(world: World) -> None:
+        client, witness = Client(world), _witness(world)
+        await client.create(index_type="HNSW")
+        for first in (0, ROWS):
+            await client.insert(rows(range(first, first + ROWS)))
+            await client.flush()
+            await client.delete_ids([first + 5])
+            await client.wait_indexed()
+        await world.settle()
+        assert [stands for _, stands in witness.built] == [True, False]
+        assert set(await _segments(client)) == {witness.built[-1][0]}
+        assert (await _index(client, "vector")).indexed_rows >= 2 * ROWS - 2
+        assert await client.count() == 2 * ROWS - 2
+
+    run(scenario, parts=WitnessRoles)
+
+
+@pytest.mark.slow
+def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)  # Small segments get one, too, though a scan of them is faster.
+    monkeypatch.setattr(query_node, "built_head", lambda vectors, metric, params: CoarseCodes(vectors, metric))
+    wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
+    vectors = np.random.default_rng(3).normal(size=(ROWS, 32)).astype(np.float32)
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(ID, wide))
+        await client.create(index_type="HNSW")
+        await client.insert([{"id": number, "vector": vector} for number, vector in enumerate(vectors.tolist())])
+        await client.flush()
+        await world.sleep(5)
+        (segment,) = world.process.query[1]._segments.values()
+        (field_id,) = segment.entry.vectors
+        assert isinstance(segment.index(field_id), InterimIndex)
+        assert (await client.search(vectors[7].tolist(), 1))[0][0] == 7
+        _node(world).held.set()
+        await client.wait_indexed()
+        await world.sleep(1)
+        built = segment.index(field_id)
+        assert built is not None
+        assert built.index_type == "HNSW"
+        assert segment.interim.index(field_id, segment.vectors(field_id)) is None
+
+    run(scenario, parts=HeldRoles)
+
+
+@pytest.mark.slow
+def test_no_index_is_built_of_what_growing_rows_will_be_merged_with(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(task_cost, "VECTOR_BYTES_PER_S", 880.0)  # An index takes ten seconds.
+
+    async def scenario(world: World) -> None:
+        client, witness = Client(world), _witness(world)
+        await client.create(index_type="HNSW")
+        for first in range(0, 3 * FEW, FEW):
+            await client.insert(rows(range(first, first + FEW)))  # as much as is sealed at once
+            await client.insert(rows([100_000 + first]))
+            await world.sleep(3)
+        assert witness.built == []
+        await client.flush()
+        await client.wait_indexed()
+        assert len(witness.built) == 1
+        # Rows that grow for longer than a build takes are not waited for.
+        await client.insert(rows(range(200_000, 200_000 + 4 * FEW)))
+        await client.insert(rows([300_000]))
+        await world.sleep(100)
+        assert len(witness.built) == 2
+
+    run(scenario, Options(growing_bytes_max=36_000), parts=WitnessRoles)
+
+
+class SlowNode(DataNode):
+    """Takes ten seconds for whatever is long."""
+
+    async def build(self, task: BuildTask) -> IndexFile:
+        await self._doors.clock.sleep(10)
+        return await super().build(task)
+
+    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+        await self._doors.clock.sleep(10)
+        return await super().compact(task)
+
+
+class SlowRoles(Roles):
+    data_kind = SlowNode
+
+
+@pytest.mark.slow
+def test_one_collection_has_all_data_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.0)
+    took_s: dict[int, float] = {}
+
+    def scenario_of(node_count: int) -> Callable[[ClusterWorld], Any]:
+        async def scenario(world: ClusterWorld) -> None:
+            client = Client(world)
+            await client.create(index_type="HNSW", shard_count=3, load=False)
+            for first in (0, 3 * FEW):
+                await client.insert(rows(range(first, first + 3 * FEW)))
+                await client.flush()
+            began_s = world.clock.monotonic_s()
+            await client.wait_indexed()
+            took_s[node_count] = world.clock.monotonic_s() - began_s
+
+        return scenario
+
+    for node_count in (1, 3):
+        play_cluster(scenario_of(node_count), ClusterOptions(data=node_count), make=SlowRoles)
+    assert took_s[1] > 2.4 * took_s[3]
+
+
+class PoorNode(DataNode):
+    """Has memory for an index of 1,500 rows, and for merging 2,500."""
+
+    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+        counts = [entry.row_count for entry in task.manifest.segments if entry.segment_id in task.inputs]
+        if sum(counts) > 2500 * len(task.output_ids):
+            raise TooLargeError("too many rows")
+        return await super().compact(task)
+
+    async def build(self, task: BuildTask) -> IndexFile:
+        if task.entry.row_count > 1500:
+            raise TooLargeError("too many rows")
+        return await super().build(task)
+
+
+class PoorRoles(Roles):
+    data_kind = PoorNode
+
+
+@pytest.mark.slow
+def test_what_no_data_node_has_memory_for_goes_in_parts(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="HNSW")
+        for first in (0, 2 * ROWS):
+            await client.insert(rows(range(first, first + 2 * ROWS)))
+            await client.flush()
+        await client.wait_indexed()
+        await world.settle()
+        counts = [one.row_count for one in (await _segments(client)).values()]
+        assert max(counts) <= 1500
+        assert sum(counts) == await client.count() == 4 * ROWS
+
+    composed(scenario, parts=PoorRoles)
+
+
+@pytest.mark.slow
+def test_a_segment_too_large_to_be_rewritten_goes_in_parts(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(index_type="FLAT")
+        await client.insert(rows(range(4 * ROWS)))
+        await client.flush()
+        assert [one.row_count for one in (await _segments(client)).values()] == [4 * ROWS]
+        await client.delete_ids(list(range(2 * ROWS)))
+        await client.flush()
+        await world.sleep(60)
+        assert len(await _segments(client)) == 4
+        assert await client.count() == 2 * ROWS
+
+    composed(scenario, parts=PoorRoles)
+
+
+class FullNode(DataNode):
+    """Has memory for no merge."""
+
+    merge_count = 0
+
+    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+        self.merge_count += 1
+        raise TooLargeError("too many rows")
+
+
+class FullRoles(Roles):
+    data_kind = FullNode
+
+
+def test_what_never_fits_is_tried_now_and_then(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client, node = Client(world), world.process.data
+        await client.create(index_type="FLAT", load=False)
+        await client.insert(rows(range(100)))
+        await client.flush()
+        await client.delete_ids(list(range(50)))
+        await client.flush()
+        await world.sleep(600)
+        assert isinstance(node, FullNode)
+        assert 10 <= node.merge_count <= 20
+
+    composed(scenario, parts=FullRoles)
+
+
+@pytest.mark.slow
+def test_what_is_divided_stays_in_the_order_of_its_clustering_key(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=CLUSTERED)
+        await client.create(index_type="FLAT", load=False)
+        await client.insert(rows(range(ROWS)))
+        await client.flush()
+        await _compacted(world, client, major=True)
+        await client.proxy.drop_index(IndexRequest(collection=client.name, index_name="vector"))
+        await client.index("vector", {"index_type": "HNSW", "metric_type": "L2"})
+        await client.wait_indexed()
+        process = world.process
+        (collection,) = process.leader.catalog.collections.values()
+        head = await Manifests(process.doors, process.meta, process.objects).read(collection.record.vchannels[0])
+        assert head is not None
+        assert len(head.manifest.segments) == 2
+        assert all(entry.clustered_by for entry in head.manifest.segments)
+
+    composed(scenario, parts=PoorRoles)
+
+
+def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
+    async def scenario(doors: Doors) -> None:
+        shares = [0.5]
+        memory = TaskMemory(doors.clock, lambda: shares[0], 1000)
+        with pytest.raises(TooLargeError):
+            async with memory.promised(801):
+                pass
+        async with memory.promised(300):
+            began_s = doors.clock.monotonic_s()
+            second = asyncio.ensure_future(_hold(memory, 200))
+            await doors.clock.sleep(100)
+            assert not second.done(), "it waits for the first one, however long that takes"
+            shares[0] = 0.1
+        await second
+        assert doors.clock.monotonic_s() - began_s < 102
+        shares[0] = 0.7
+        with pytest.raises(TooLargeError):
+            await _hold(memory, 200)
+        shares[0] = 0.8
+        small = asyncio.ensure_future(_hold(memory, 50))
+        await doors.clock.sleep(1000)
+        assert not small.done(), "what is small waits as long as it takes"
+        shares[0] = 0.7
+        await small
+        await _hold(TaskMemory(doors.clock, lambda: 5.0, 0), 1 << 60)
+
+    virtual(scenario)
+
+
+async def _hold(memory: TaskMemory, size_bytes: int) -> None:
+    async with memory.promised(size_bytes):
+        pass
+
+
+# --- compactions asked for by hand ----------------------------------------------------------------------------------
+async def _compacted(world: World, client: Client, **asked: Any) -> tuple[CompactReply, CompactionState]:
+    reply = await client.proxy.compact(CompactRequest(collection=client.name, **asked))
+    while (state := await client.proxy.compaction_state(reply.compaction_id)).state is not CompactionStatus.COMPLETED:
+        await world.sleep(0.1)
+    return reply, state
+
+
+async def _segments(client: Client) -> dict[int, SegmentInfo]:
+    found = await client.proxy.list_segments(CollectionRequest(collection=client.name))
+    return {one.segment_id: one for one in found}
+
+
+def test_a_compaction_by_hand_names_every_segment(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        assert (await _compacted(world, client))[0] == CompactReply(-1, 0)
+        await client.create_partition("p")
+        for turn in range(3):
+            await client.insert(rows(range(100)), partition="p" if turn else "")
+            await client.flush()
+            before = set(await _segments(client))
+            reply, state = await _compacted(world, client)
+            assert reply.plan_count == state.completed == len({sources for sources, _ in state.merges})
+            assert {segment_id for sources, _ in state.merges for segment_id in sources} >= before
+            assert set(await _segments(client)) == {target for _, target in state.merges}
+            listed = await client.proxy.compaction_tasks(CollectionRequest(collection=client.name))
+            assert {target for _, target in state.merges} <= {target for _, target in listed.merges}
+
+    composed(scenario)
+
+
+@pytest.mark.slow
+def test_the_size_asked_for_bounds_the_segments_and_lasts(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(load=False)
+        for first in range(0, 3 * ROWS, ROWS):
+            await client.insert(rows(range(first, first + ROWS)))
+        await client.flush()
+        (whole,) = (await _segments(client)).values()
+        target = whole.memory_bytes // 3
+        await _compacted(world, client, target_bytes=target)
+        await world.settle()
+        parts = await _segments(client)
+        assert len(parts) >= 3
+        assert max(one.memory_bytes for one in parts.values()) < 1.2 * target
+        assert sum(one.row_count for one in parts.values()) == 3 * ROWS
+        await refused(_compacted(world, client, target_bytes=1), BadParameterError, "take at least 1 MB")
+        await _compacted(world, client)
+        assert len(await _segments(client)) == 1
+
+    composed(scenario)
+
+
+def test_a_compaction_by_hand_takes_what_a_merge_under_way_makes(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client, node = Client(world), _node(world)
+        await client.create(load=False)
+        for first in (0, 100, 200):
+            await client.insert(rows(range(first, first + 100)))
+            await client.flush()
+            if first == 100:
+                await world.sleep(5)
+        assert node.long_tasks == 1, "the first two are being merged"
+        before = set(await _segments(client))
+        asked = [await client.proxy.compact(CompactRequest(collection=client.name)) for _ in range(2)]
+        await world.sleep(5)
+        assert set(await _segments(client)) == before
+        node.held.set()
+        await world.settle()
+        (whole,) = (await _segments(client)).values()
+        assert whole.row_count == 300
+        assert node.merge_count == 2, "whoever asked last finds it done"
+        for reply in asked:
+            state = await client.proxy.compaction_state(reply.compaction_id)
+            assert (state.state, state.failed) == (CompactionStatus.COMPLETED, 0)
+            ((sources, target),) = state.merges
+            assert (set(sources), target) == (before, whole.segment_id)
+
+    composed(scenario, parts=HeldRoles)
+
+
+def test_what_became_of_segments_is_found_at_once() -> None:
+    compactions = Compactions(MIB)
+    made = [_manifest(np.random.default_rng(turn), 8).segments for turn in range(12)]
+    made = [
+        tuple(msgspec.structs.replace(entry, segment_id=8 * turn + entry.segment_id) for entry in entries)
+        for turn, entries in enumerate(made)
+    ]
+    for inputs, outputs in pairwise(made):
+        compactions.completed(Merge("v", inputs, MIB, divides=True), outputs)
+    compactions.add(1, 2, [Merge("v", made[0], MIB, 2, divides=True)])
+    (merge,) = compactions.waiting(1, _manifest(np.random.default_rng(0), 0))
+    assert merge.segment_ids == set(range(8 * len(made)))
+
+
+def test_a_compaction_for_the_sake_of_deletes_takes_no_other_segment(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.create_partition("p")
+        await client.insert(rows(range(100)))
+        await client.flush()
+        assert (await _compacted(world, client, deletes_only=True))[0] == CompactReply(-1, 0)
+        (old,) = await _segments(client)
+        await client.delete_ids([1])
+        await client.insert(rows(range(100, 200)), partition="p")
+        await client.flush()
+        _, state = await _compacted(world, client, deletes_only=True)
+        assert [sources for sources, _ in state.merges] == [(old,)]
+
+    composed(scenario)
+
+
+def test_a_compaction_of_a_collection_that_is_dropped_ends(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.0)
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(10)))
+        await client.flush()
+        asked = [await client.proxy.compact(CompactRequest(collection=client.name)) for _ in range(3)]
+        await world.sleep(1)
+        await client.drop()
+        _node(world).held.set()
+        await world.sleep(30)
+        for reply in asked:
+            state = await world.proxy.compaction_state(reply.compaction_id)
+            assert state.state is CompactionStatus.COMPLETED
+
+    composed(scenario, parts=HeldRoles)
+
+
+# --- plans ----------------------------------------------------------------------------------------------------------
+def _manifest(chance: np.random.Generator, count: int) -> Manifest:
+    entries = [
+        SegmentEntry(
+            segment_id=number,
+            partition_id=int(chance.integers(2)),
+            row_count=1,
+            schema_version=1,
+            deletes_through=ORIGIN,
+            timestamp_min=0,
+            timestamp_max=0,
+            scalars=FileRef(str(number), int(chance.integers(1, 120)) * MIB, 0),
+            bytes_max=int(chance.choice([0, 0, 30 * MIB])),
+        )
+        for number in range(count)
+    ]
+    return Manifest(vchannel="v", collection_id=1, version=1, token="", term=1, segments=tuple(entries))
+
+
+def test_plans_keep_to_their_bounds() -> None:
+    chance = np.random.default_rng(5)
+    bound = 100 * MIB
+    for count in range(40):
+        manifest = _manifest(chance, count)
+        merging = [
+            {entry.segment_id for entry in plan} for plan in plan_compactions(manifest, CompactionPolicy(bound, 2))
+        ]
+        together = plan_rewrites(manifest, bound, merging)
+        assert all(sum(not ids.isdisjoint(e.segment_id for e in plan) for plan in together) == 1 for ids in merging)
+        plans = plan_rewrites(manifest, bound)
+        assert sorted(entry.segment_id for plan in plans for entry in plan) == list(range(count))
+        for plan in (*plans, *together, *plan_compactions(manifest, CompactionPolicy(bound, 2))):
+            assert len({entry.partition_id for entry in plan}) == 1
+            assert len(plan) == 1 or sum(entry.size_bytes for entry in plan) <= bound
+        for plan in plan_compactions(manifest, CompactionPolicy(bound, 2)):
+            (asked,) = {entry.bytes_max for entry in plan}
+            assert not asked or sum(entry.size_bytes for entry in plan) <= asked
+        # No two of the groups would fit together, but for one that is left in each partition.
+        sizes = [sum(entry.size_bytes for entry in plan) for plan in plans]
+        assert sum(2 * size <= bound for size in sizes) <= 2
+        assert msgspec.json.decode(msgspec.json.encode(manifest), type=Manifest) == manifest
+
+
+def test_segments_that_keep_small_hold_up_no_others() -> None:
+    manifest = _manifest(np.random.default_rng(1), 8)
+    sizes = [(20, 20), (20, 20), (25, 0), (25, 0), (25, 0), (9, 20), (9, 20), (25, 0)]
+    segments = tuple(
+        msgspec.structs.replace(
+            entry, partition_id=0, scalars=FileRef(str(size), size * MIB, 0), bytes_max=bytes_max * MIB
+        )
+        for entry, (size, bytes_max) in zip(manifest.segments, sizes, strict=True)
+    )
+    plans = plan_compactions(msgspec.structs.replace(manifest, segments=segments), CompactionPolicy(100 * MIB, 2))
+    assert [sorted(entry.segment_id for entry in plan) for plan in plans] == [[2, 3, 4, 7], [5, 6]]
+
+
+def test_what_a_merge_under_way_will_be_merged_with_is_known() -> None:
+    manifest = _manifest(np.random.default_rng(1), 5)
+    sizes = (30, 30, 50, 95, 10)
+    segments = tuple(
+        msgspec.structs.replace(entry, partition_id=0, scalars=FileRef(str(size), size * MIB, 0), bytes_max=0)
+        for entry, size in zip(manifest.segments, sizes, strict=True)
+    )
+    whole = msgspec.structs.replace(manifest, segments=segments)
+    policy = CompactionPolicy(130 * MIB, 2)
+    assert merged_soon(whole, [{0, 1}], policy) == {-1, 2}
+    assert merged_soon(whole, [{0, 1, 2}], policy) == set()
+    assert merged_soon(whole, [], policy) == {0, 1, 2, 4}
+
+
+def test_a_merge_names_no_texts_of_a_field_that_was_dropped_meanwhile() -> None:
+    """Their file was handed on when the merge began, and may be gone when it ends."""
+    kept, dropped = (TextFile(FileRef(name, 9 * MIB, 0), 1) for name in ("kept", "dropped"))
+    key, first, second = (FieldSchema(number, str(number), DataType.TEXT) for number in (100, 101, 102))
+    old = _manifest(np.random.default_rng(1), 2)
+    texts = [{101: (kept,), 102: (dropped,)}, {}]
+    inputs = [msgspec.structs.replace(one, texts=own) for one, own in zip(old.segments, texts, strict=True)]
+    output = msgspec.structs.replace(inputs[0], segment_id=9)
+    schema = CollectionSchema("c", (key, first, second)).without({102})
+    before = msgspec.structs.replace(old, segments=tuple(inputs))
+    meanwhile = drop_files(Defined(schema, ()))(before)
+    assert isinstance(meanwhile, Manifest)
+    for manifest, expected in ((before, texts[0]), (meanwhile, {101: (kept,)})):
+        after = replace_segments(inputs, [output], 0)(manifest)
+        assert isinstance(after, Manifest)
+        assert [entry.texts for entry in after.segments] == [expected]

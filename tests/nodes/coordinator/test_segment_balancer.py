@@ -1,0 +1,189 @@
+"""Where segments, channels and followers should be, whatever comes and goes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from elanus.nodes.coordinator.balance.channel_assignment import plan_followers, plan_owners
+from elanus.nodes.coordinator.balance.segment_balancer import (
+    SCATTERED,
+    SEGMENT_WEIGHT,
+    TOGETHER_BYTES,
+    UNEVEN,
+    Groups,
+    SegmentNodes,
+    plan_groups,
+    plan_places,
+    plan_replicas,
+    replicas_by_holders,
+)
+
+NODES = st.lists(st.integers(1, 12), min_size=1, max_size=8, unique=True).map(sorted)
+SIZES = st.dictionaries(st.integers(1, 40), st.integers(0, 1 << 30), max_size=30)
+
+NAMES = st.sampled_from("abc")
+
+
+def loads_of(sizes: dict[int, int], places: SegmentNodes) -> dict[int, int]:
+    loads: dict[int, int] = {}
+    for segment_id, nodes in places.items():
+        for node in nodes:
+            loads[node] = loads.get(node, 0) + sizes[segment_id] + SEGMENT_WEIGHT
+    return loads
+
+
+@settings(deadline=None)
+@given(NODES, NODES, st.integers(1, 4))
+def test_groups_share_no_node_and_are_even(before: list[int], nodes: list[int], count: int) -> None:
+    first = plan_groups((), before, count)
+    groups = plan_groups(first, nodes, count)
+    assert sorted(node for group in groups for node in group) == nodes
+    assert len(groups) == min(count, len(nodes))
+    assert max(map(len, groups)) - min(map(len, groups)) <= 1
+    assert plan_groups(groups, nodes, count) == groups
+
+
+@settings(deadline=None)
+@given(
+    st.lists(st.sampled_from("abc"), min_size=1, max_size=6), st.dictionaries(st.integers(1, 9), st.sampled_from("abc"))
+)
+def test_replicas_share_the_nodes_of_their_resource_group(wanted: list[str], grouping: dict[int, str]) -> None:
+    members = {name: sorted(node for node in grouping if grouping[node] == name) for name in "abc"}
+    replicas = plan_replicas((), wanted, members)
+    assert [one.resource_group for one in replicas] == wanted
+    for name in set(wanted):
+        lying = [one.nodes for one in replicas if one.resource_group == name]
+        assert sorted(node for nodes in lying for node in nodes) == members[name]
+        assert sum(map(bool, lying)) == min(len(lying), len(members[name])), "one that can have a node has one"
+    moved = plan_replicas(replicas, [*wanted[:-1], "a"], members)
+    assert {one for one in replicas if one.resource_group not in (wanted[-1], "a")} <= set(moved), "others stay"
+
+
+@settings(deadline=None)
+@given(NODES, NODES, st.integers(1, 2), st.data())
+def test_what_lies_where_tells_of_the_replicas(
+    before: list[int], nodes: list[int], count: int, data: st.DataObject
+) -> None:
+    groups = [one for one in plan_groups(plan_groups((), before, count), nodes, count) if one]
+    segments = st.tuples(*(st.sampled_from(group) for group in groups))
+    holders = data.draw(st.lists(segments, max_size=12))
+    members = {"a": nodes}
+    wanted = ["a"] * len(groups)
+    for replica in plan_replicas(replicas_by_holders(holders, wanted, members), wanted, members):
+        assert all(len({*one} & {*replica.nodes}) == 1 for one in holders), "each holds every segment once"
+
+
+class Cluster:
+    """Shards of one collection, placed one after the other as the coordinator does it."""
+
+    def __init__(self, shards: Sequence[dict[int, int]]) -> None:
+        self.shards = shards
+        self.sizes = {segment_id: size for shard in shards for segment_id, size in shard.items()}
+        self.places: SegmentNodes = {}
+
+    def settle(self, groups: Groups) -> None:
+        """What planning again and again comes to."""
+        nodes = {node for group in groups for node in group}
+        self.places = {one: tuple(node for node in lying if node in nodes) for one, lying in self.places.items()}
+        for _ in range(100):
+            before = dict(self.places)
+            for shard in self.shards:
+                others = {one: size for one, size in self.sizes.items() if one not in shard}
+                loads = loads_of(self.sizes, self.places)
+                self.places |= plan_places(shard, self.places, groups, loads, others)
+            if self.places == before:
+                return
+        raise AssertionError("segments never come to rest")
+
+    def widths(self, group: Sequence[int]) -> list[int]:
+        """On how many nodes of the group each shard lies."""
+        return [len({node for one in shard for node in self.places[one] if node in group}) for shard in self.shards]
+
+
+def evened_out(sizes: dict[int, int], group: Sequence[int]) -> SegmentNodes:
+    """Each segment on the emptiest node, whatever it belongs to."""
+    loads = dict.fromkeys(group, 0)
+    places: SegmentNodes = {}
+    for segment_id in sorted(sizes, key=lambda one: -sizes[one]):
+        node = min(loads, key=lambda one: loads[one])
+        places[segment_id] = (node,)
+        loads[node] += sizes[segment_id] + SEGMENT_WEIGHT
+    return places
+
+
+@settings(deadline=None)
+@given(st.lists(SIZES, max_size=5), st.lists(NODES, min_size=1, max_size=4), st.integers(1, 3))
+def test_shards_lie_together_on_nodes_that_come_and_go(
+    shards: list[dict[int, int]], members: list[list[int]], count: int
+) -> None:
+    cluster = Cluster([{100 * place + one: size for one, size in sizes.items()} for place, sizes in enumerate(shards)])
+    largest = max([TOGETHER_BYTES, *(size + SEGMENT_WEIGHT for size in cluster.sizes.values())])
+    groups: Groups = ()
+    for nodes in members:
+        groups = plan_groups(groups, nodes, count)
+        cluster.settle(groups)
+        for lying in cluster.places.values():
+            assert [node in group for node, group in zip(lying, groups, strict=True)] == [True] * len(groups)
+        loads = loads_of(cluster.sizes, cluster.places)
+        for group in groups:
+            evened = loads_of(cluster.sizes, evened_out(cluster.sizes, group))
+            assert max(loads.get(node, 0) for node in group) <= UNEVEN * max(evened.values(), default=0) + 2 * largest
+            for shard, width in zip(cluster.shards, cluster.widths(group), strict=True):
+                if sum(loads_of(shard, dict.fromkeys(shard, (0,))).values()) <= TOGETHER_BYTES:
+                    assert width <= 1
+
+
+def test_shards_of_a_large_cluster_share_its_nodes() -> None:
+    """As they are loaded, when a tenth of the nodes has left, when twice as many are there, and after a release that
+    spread each shard over all nodes."""
+    cluster = Cluster([{100 * place + one: 1 << 30 for one in range(32)} for place in range(8)])
+
+    def widths_on(node_count: int) -> list[int]:
+        group = range(node_count)
+        cluster.settle((tuple(group),))
+        held = Counter(node for (node,) in cluster.places.values())
+        assert len(held) == node_count
+        assert max(held.values()) <= UNEVEN * min(held.values())
+        return cluster.widths(group)
+
+    assert sum(widths_on(30)) <= 8 * 5
+    assert sum(widths_on(27)) <= 8 * 6.5
+    assert sum(widths_on(60)) <= 8 * 11
+    cluster.places = {one: (place % 30,) for place, one in enumerate(cluster.sizes)}
+    assert max(widths_on(30)) <= SCATTERED * 4
+
+
+def test_small_nodes_share_a_shard() -> None:
+    sizes = dict.fromkeys(range(4), 50 << 20)
+    widths = [
+        len(set(plan_places(sizes, {}, ((1, 2),), {}, rooms={1: room, 2: room}).values()))
+        for room in (0, 1 << 30, 400 << 20)
+    ]
+    assert widths == [1, 1, 2]
+
+
+@settings(deadline=None)
+@given(NODES, NODES, st.integers(1, 16), st.integers(1, 3))
+def test_channels_are_even_stay_where_they_can_and_are_followed_elsewhere(
+    before: list[int], nodes: list[int], count: int, copies: int
+) -> None:
+    names = [f"c{number}" for number in range(count)]
+    first = plan_owners(names, {}, before)
+    owners = plan_owners(names, first, nodes)
+    held = [list(owners.values()).count(node) for node in nodes]
+    assert sum(held) == count
+    assert max(held) - min(held) <= 1
+    assert plan_owners(names, owners, nodes) == owners
+    followers = plan_followers(owners, dict.fromkeys(names, copies), {}, nodes)
+    for name in names:
+        assert len(followers[name]) == min(copies - 1, len(nodes) - 1)
+        assert owners[name] not in followers[name]
+    assert plan_followers(owners, dict.fromkeys(names, copies), followers, nodes) == followers
+    gone = owners[names[0]]
+    left = [node for node in nodes if node != gone]
+    if left and copies > 1:
+        assert plan_owners(names, {names[0]: gone}, left, followers)[names[0]] in left

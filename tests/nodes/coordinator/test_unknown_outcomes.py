@@ -1,0 +1,96 @@
+"""What the stores did, or did not, without telling: what was begun goes on, and what was not leaves nothing behind."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+import pytest
+
+from elanus.base.errors import OutcomeUnknownError, StorageError, UnavailableError
+from elanus.meta.records import IMPORTS, SHARDS
+from elanus.meta.store import Compare, Item, Operation, Put, TransactionResult
+from elanus.model.imports import ImportJobsRequest, ImportRequest, ImportState
+from elanus.model.requests import CollectionRequest, FlushRequest
+from elanus.model.snapshots import CreateSnapshotRequest
+from elanus.objects.store import Content
+from elanus.testing.harness.standalone import World, play
+from tests.nodes.node_calls import Client, rows, run
+
+
+def lose_reply(world: World, beginning: str) -> None:
+    """Of the next transaction that puts such a key. For a second after it the catalog's store answers no question."""
+    meta, clock = world.process.meta, world.process.doors.clock
+    transact, get, away_until_s = meta.transact, meta.get, 0.0
+
+    async def lost(compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
+        nonlocal away_until_s
+        done = await transact(compares, operations)
+        is_meant = any(isinstance(one, Put) and one.key.startswith(beginning) for one in operations)
+        if is_meant and done.succeeded and not away_until_s:
+            away_until_s = clock.monotonic_s() + 1.0
+            raise OutcomeUnknownError("the reply was lost")
+        return done
+
+    async def away(key: str) -> Item | None:
+        if clock.monotonic_s() < away_until_s:
+            raise UnavailableError("the store does not answer")
+        return await get(key)
+
+    vars(meta).update(transact=lost, get=away)
+
+
+def test_a_flush_that_landed_unheard_keeps_none_from_the_next() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(load=False)
+        await client.insert(rows(range(10)))
+        lose_reply(world, SHARDS)
+        await client.proxy.flush(FlushRequest(collections=(client.name,)))
+        await world.sleep(5)
+        await client.insert(rows(range(10, 20)))
+        await client.flush()
+        await client.load()
+        assert await client.ids() == list(range(20))
+
+    run(scenario)
+
+
+def test_an_import_that_began_unheard_is_carried_to_its_end() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create(shard_count=2)
+        await world.process.objects.put("a.json", json.dumps({"rows": rows(range(10))}).encode())
+        lose_reply(world, IMPORTS)
+        with pytest.raises(OutcomeUnknownError):
+            await world.proxy.begin_import(ImportRequest(collection=client.name, groups=(("a.json",),)))
+        await world.sleep(30)
+        (job,) = await world.proxy.import_jobs(ImportJobsRequest())
+        assert job.state is ImportState.COMPLETED
+        assert await client.ids() == list(range(10))
+
+    play(scenario)
+
+
+def test_a_snapshot_that_could_not_be_stored_is_none() -> None:
+    async def scenario(world: World) -> None:
+        client, objects = Client(world), world.process.objects
+        put = objects.put
+
+        async def failing(key: str, data: Content) -> None:
+            if key.endswith(".moment"):
+                raise StorageError("the disk has trouble")
+            await put(key, data)
+
+        await client.create()
+        await client.insert(rows(range(10)))
+        wanted, named = CreateSnapshotRequest(collection=client.name, name="s"), CollectionRequest(collection="c")
+        vars(objects).update(put=failing)
+        with pytest.raises(StorageError):
+            await world.proxy.create_snapshot(wanted)
+        vars(objects).update(put=put)
+        assert await world.proxy.list_snapshots(named) == ()
+        await world.proxy.create_snapshot(wanted)
+        assert [one.name for one in await world.proxy.list_snapshots(named)] == ["s"]
+
+    run(scenario)

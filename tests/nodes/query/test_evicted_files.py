@@ -1,0 +1,289 @@
+"""Collections larger than the disk of their query node, through the whole composition: every call finds what it finds
+where all is near, and the disk keeps to its limit."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import numpy as np
+import pytest
+
+from elanus.app.server.roles import Footing
+from elanus.base.errors import OverloadedError, StorageError
+from elanus.model.chains import Chain, Limit
+from elanus.model.channel import ORIGIN
+from elanus.model.errors import BadParameterError
+from elanus.model.reads import ShardRead, VectorQuery
+from elanus.model.requests import AlterPropertiesRequest, LoadRequest
+from elanus.model.schema import FieldSchema
+from elanus.model.types import ConsistencyLevel, DataType
+from elanus.nodes.protocols.contracts import SegmentLoad, SegmentRead
+from elanus.nodes.query import node as node_module
+from elanus.nodes.query.node import QueryNode
+from elanus.testing.fakes.small_cache import CACHE_BYTES_MAX, CachingRoles
+from elanus.testing.harness.standalone import Options, World
+from tests.nodes.node_calls import ID, Client, refused, row, rows, run
+
+SEGMENTS, ROWS = 12, 20
+
+
+class WatchedRoles(CachingRoles):
+    """Notes the most that a cache's folder ever held."""
+
+    made: list[WatchedRoles] = []
+
+    def __init__(self, footing: Footing) -> None:
+        super().__init__(footing)
+        self.most_bytes = 0
+        self.made.append(self)
+        disk: Any = footing.doors.files
+        take = disk.take
+
+        def noted(content: Any, data: bytes) -> None:
+            take(content, data)
+            names = disk.list("/cache-0")
+            self.most_bytes = max(self.most_bytes, sum(disk.size(f"/cache-0/{name}") for name in names))
+
+        disk.take = noted
+
+
+async def filled(world: World, index_type: str = "FLAT") -> Client:
+    client = Client(world)
+    await client.create(index_type=index_type)
+    for number in range(SEGMENTS):
+        await client.insert(rows(range(ROWS * number, ROWS * (number + 1)), number))
+        await client.flush()
+    return client
+
+
+def test_every_call_finds_what_is_away() -> None:
+    WatchedRoles.made.clear()
+
+    async def scenario(world: World) -> None:
+        client = await filled(world)
+        count = SEGMENTS * ROWS
+        assert await client.ids() == list(range(count))
+        assert await client.count() == count and await client.count("value == 3") == ROWS
+        assert await client.ids("value in [1, 11] and id % 10 == 0") == [20, 30, 220, 230]
+        for number in (5, 105, 205):
+            assert (await client.search([float(number), 0.0], 3))[0][0] == number
+            assert (await client.search_rows([float(number), 0.0], 1, output_fields=("*",)))[0] == row(
+                number, number // ROWS
+            )
+        assert await client.search([5.0, 0.0], 3, filter="value == 77") == []
+        await client.delete_ids([7, 107, 207])
+        assert await client.count() == count - 3
+        assert (await client.search([107.0, 0.0], 1))[0][0] in (106, 108)
+        assert await client.ids("id in [6, 7, 8]") == [6, 8]
+        await asyncio.gather(*(client.search([float(number), 0.0], 1) for number in range(0, count, 7)))
+        await client.release()
+        await client.load()
+        assert await client.count() == count - 3
+
+    run(scenario, Options(compacts=False), parts=WatchedRoles)
+    (roles,) = WatchedRoles.made
+    assert 0 < roles.most_bytes <= CACHE_BYTES_MAX
+
+
+def test_what_is_left_of_released_collections_takes_no_room() -> None:
+    async def scenario(world: World) -> None:
+        client = await filled(world)
+        await client.compact()
+        assert await client.ids() == list(range(SEGMENTS * ROWS))
+        await client.drop()
+        await world.settle()
+        node = world.process.query[1]
+        assert isinstance(node, QueryNode) and not node.held
+        assert node._shelf.near_bytes == 0 and not node._decoded._held
+
+    run(scenario, parts=CachingRoles)
+
+
+def test_a_segment_released_while_it_is_read_is_forgotten() -> None:
+    async def scenario(world: World) -> None:
+        client = await filled(world)
+        node = world.process.query[1]
+        reading = [asyncio.ensure_future(client.count("value >= 0")) for _ in range(3)]
+        for _ in range(50):
+            await asyncio.sleep(0)
+        await node.release(node.held, world.process.leader.term)
+        await asyncio.gather(*reading, return_exceptions=True)
+        assert set(node._decoded._held) <= set(node._segments.values())
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+def test_segments_of_a_load_that_failed_half_way_are_released(monkeypatch: pytest.MonkeyPatch, replaces: bool) -> None:
+    """Also where others have replaced them by the time that a load succeeds."""
+    load_segment = node_module.load_segment
+
+    async def scenario(world: World) -> None:
+        async def failing(*arguments: Any) -> Any:
+            if arguments[3].segment_id == damaged:
+                raise StorageError("the disk has trouble")
+            return await load_segment(*arguments)
+
+        client, node = Client(world), world.process.query[1]
+        await client.create(load=False)
+        for number in range(3):
+            await client.insert(rows(range(ROWS * number, ROWS * (number + 1))))
+            await client.flush()
+        damaged = max(await segments_of(world))
+        with monkeypatch.context() as patch:
+            patch.setattr(node_module, "load_segment", failing)
+            await client.proxy.load(LoadRequest(collection=client.name))
+            await world.sleep(1)
+            assert node.held and damaged not in node.held
+            if replaces:
+                await client.compact()
+        if replaces:
+            await client.load()
+            await world.settle()
+            assert set(node.held) == await segments_of(world)
+        await client.release()
+        await world.settle()
+        assert not node.held
+
+    run(scenario, parts=CachingRoles)
+
+
+async def segments_of(world: World) -> set[int]:
+    """Those of the newest manifests."""
+    placement = world.process.leader.placement
+    states = [await placement.shard(vchannel) for vchannel in list(placement.shards)]
+    return {entry.segment_id for state in states if state is not None for entry in state.manifest.segments}
+
+
+def test_a_chain_of_the_node_runs_over_all_of_its_segments() -> None:
+    async def scenario(world: World) -> None:
+        await filled(world)
+        node = world.process.query[1]
+        (field_id,) = next(iter(node._segments.values())).entry.vectors
+        query = np.zeros((1, 2), np.float32)
+        vector = VectorQuery(field_id=field_id, metric="L2", k=10, queries=query, node_chain=Chain((Limit(2, 0),), {}))
+        read = ShardRead(vchannel="", level=ConsistencyLevel.STRONG, at_timestamp=1 << 62, vector=vector)
+        hits = await node.search(SegmentRead(segment_ids=node.held, deletes_through=ORIGIN, read=read))
+        assert hits.keys.values.tolist() == [0, 1]
+
+    run(scenario, Options(compacts=False), parts=CachingRoles)
+
+
+def test_files_that_nobody_waits_for_end_no_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A task that dies takes its process with it."""
+
+    async def full(*_: object, **__: object) -> None:
+        raise OverloadedError("serving: too many calls wait")
+
+    async def scenario(world: World) -> None:
+        client = await filled(world)
+        monkeypatch.setattr(QueryNode, "_improve", full)
+        await world.sleep(10)
+        assert await client.count() == SEGMENTS * ROWS
+        await world.sleep(10)
+        assert await client.count() == SEGMENTS * ROWS
+
+    run(scenario, parts=CachingRoles)
+
+
+async def near_after_load(world: World, client: Client, **properties: str) -> set[str]:
+    """What is near when a collection with such properties has been loaded."""
+    await client.release()
+    named = {name.replace("_", "."): value for name, value in properties.items()}
+    await client.proxy.alter_collection(AlterPropertiesRequest(collection=client.name, properties=named))
+    await client.load()
+    return near_files(world)
+
+
+def near_files(world: World) -> set[str]:
+    """Their endings."""
+    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._shelf._near}
+
+
+def test_warm_up_is_chosen_as_in_milvus() -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(20)))
+        await client.flush()
+        assert await near_after_load(world, client, warmup_vectorIndex="sync") == {"parquet", "arrow"}
+        assert await near_after_load(world, client, warmup_vectorIndex="disable") == {"parquet"}
+        await near_after_load(world, client, warmup_vectorIndex="async")
+        await world.sleep(1)
+        assert near_files(world) == {"parquet", "arrow"}
+        await refused(near_after_load(world, client, warmup_vectorIndex="now"), BadParameterError, "expected: sync")
+
+    run(scenario, parts=CachingRoles)
+
+
+class RoomyRoles(CachingRoles):
+    """Room for one of the indexes below, and for the vectors of another segment."""
+
+    cache_bytes_max = 1_600_000
+
+
+def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nor does one that is loaded again then, before the first load has ended."""
+    loads: list[SegmentLoad] = []
+    load_segments = QueryNode.load
+
+    async def noted(self: QueryNode, load: SegmentLoad) -> None:
+        loads.append(load)
+        await load_segments(self, load)
+
+    async def scenario(world: World) -> None:
+        monkeypatch.setattr(QueryNode, "load", noted)
+        client = Client(world)
+        await client.create(index_type="HNSW")
+        await client.insert(rows(range(1100)))
+        await client.flush()
+        await client.wait_indexed()
+        await world.settle()
+        load, node = loads[-1], world.process.query[1]
+        (held,) = node.held
+        for steps in range(0, 60, 2):
+            await node.release((held,), load.coordinator_term)
+            assert node._shelf.near_bytes == 0
+            first = asyncio.ensure_future(node.load(load))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            await node.release((held,), load.coordinator_term)
+            await node.load(load)
+            await asyncio.gather(first, return_exceptions=True)
+            assert node.held == (held,)
+            assert set(node._shelf._near) <= {file for files in node._files.values() for file in files.all}
+
+    run(scenario, Options(compacts=False), parts=RoomyRoles)
+
+
+@pytest.mark.slow
+def test_an_index_without_room_is_done_without() -> None:
+    wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
+    chance = np.random.default_rng(3)
+    vectors = (chance.normal(size=(4 * 1100, 12)) @ chance.normal(size=(12, 128))).astype(np.float32)
+
+    async def scenario(world: World) -> None:
+        client = Client(world, fields=(ID, wide))
+        await client.create(index_type="HNSW")
+        for start in range(0, len(vectors), 1100):
+            some = enumerate(vectors[start : start + 1100].tolist(), start)
+            await client.insert([{"id": number, "vector": vector} for number, vector in some])
+            await client.flush()
+        await client.wait_indexed()
+        await world.settle()
+        node = world.process.query[1]
+        segments = list(node._segments.values())
+        (field_id,) = segments[0].entry.vectors
+        assert sum(segment.can_do_without(field_id) for segment in segments) >= 2
+        for _ in range(3):
+            for number in range(0, len(vectors), 500):
+                found = await client.search_rows(vectors[number].tolist(), 5, output_fields=("vector",))
+                squares = ((vectors - vectors[number]) ** 2).sum(axis=1)
+                assert [one["id"] for one in found] == np.argsort(squares, kind="stable")[:5].tolist()
+                assert found[0]["vector"] == vectors[number].tolist()
+            await world.sleep(2)
+        assert node._shelf.kept_pieces.nbytes, "rows were read alone"
+        assert any(segment.indexes[field_id].value is not None for segment in segments)
+
+    run(scenario, Options(compacts=False), parts=RoomyRoles)

@@ -1,0 +1,253 @@
+"""BM25 against a plain reference in float64 over the whole collection, at every moment of random histories: the same
+rows and scores on one shard as on four, in growing rows, in files, with and without an index."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+import numpy as np
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from elanus.index.inverted_index import sparse_interim
+from elanus.model.columns import Column
+from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.requests import CreateCollectionRequest, SearchReply, SearchRequest
+from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.types import DataType
+from elanus.testing.client import STRONG, python_values
+from elanus.testing.harness.standalone import Options, World
+from tests.nodes.node_calls import Client, run
+
+ID = FieldSchema(0, "id", DataType.INT64, is_primary=True)
+TEXT = FieldSchema(0, "text", DataType.VARCHAR, type_params={"max_length": "999", "enable_analyzer": "true"})
+TERMS = FieldSchema(0, "terms", DataType.SPARSE_FLOAT_VECTOR)
+VALUE = FieldSchema(0, "value", DataType.INT64, nullable=True)
+BM25 = FunctionSchema(0, "bm25", 1, input_field_names=("text",), output_field_names=("terms",))
+NO_QUERIES: dict[str, Any] = {"queries": np.empty((0, 0), np.float32), "query_type": DataType.FLOAT_VECTOR}
+WORDS = [*"abcdefghijklmnopqrstuvwxyz"]
+MANY = 1100
+"""Rows of one segment from which it gets an index."""
+
+
+class TextClient(Client):
+    """A client of a collection of texts."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world, fields=(ID, TEXT, VALUE))
+
+    async def create_texts(self, shards: int = 1, **index: str) -> None:
+        schema = CollectionSchema(name="c", fields=(*self.fields, TERMS), functions=(BM25,))
+        await self.proxy.create_collection(CreateCollectionRequest(schema=schema, shard_count=shards))
+        await self.index("terms", {"index_type": "SPARSE_INVERTED_INDEX", "metric_type": "BM25", **index})
+        await self.load()
+
+    async def ask(self, *texts: str, limit: int = 5, **more: Any) -> SearchReply:
+        params = {"topk": str(limit), "anns_field": "terms", **more.pop("params", {})}
+        asked = {"queries": np.array(texts, object), "query_type": DataType.VARCHAR} if texts else NO_QUERIES
+        return await self.proxy.search(
+            SearchRequest(
+                collection="c",
+                **asked,
+                params=params,
+                consistency=STRONG,
+                **more,
+            )
+        )
+
+
+def reference(texts: Mapping[int, str], query: str, k1: float = 1.2, b: float = 0.75) -> dict[int, float]:
+    """The score of each text that holds a word of the query, straight from the definition."""
+    counts = {key: Counter(text.split()) for key, text in texts.items()}
+    mean = sum(len(text.split()) for text in texts.values()) / max(1, len(texts))
+    holders = Counter(word for count in counts.values() for word in count)
+    found: dict[int, float] = {}
+    for key, count in counts.items():
+        for word, times in Counter(query.split()).items():
+            if count[word]:
+                rarity = math.log(1 + (len(texts) - holders[word] + 0.5) / (holders[word] + 0.5))
+                length = k1 * (1 - b + b * count.total() / mean)
+                found[key] = found.get(key, 0.0) + times * rarity * count[word] * (k1 + 1) / (count[word] + length)
+    return found
+
+
+def check_reply(reply: SearchReply, texts: Mapping[int, str], queries: Sequence[str], limit: int, **how: float) -> None:
+    """The best texts for each query, best first, each with its score."""
+    keys, start = python_values(reply.keys), 0
+    for query, count in zip(queries, reply.counts.tolist(), strict=True):
+        known, found = reference(texts, query, **how), keys[start : start + count]
+        scores = reply.scores[start : start + count]
+        start += count
+        assert len(set(found)) == count == min(limit, len(known))
+        np.testing.assert_allclose(scores, [known[key] for key in found], rtol=3e-7)
+        np.testing.assert_allclose(scores, sorted(known.values(), reverse=True)[:count], rtol=3e-7)
+
+
+def text_of(chance: np.random.Generator) -> str:
+    """Up to twelve words, the first ones of the alphabet more often."""
+    places = np.minimum(chance.exponential(5, chance.integers(0, 13)), 25)
+    return " ".join(WORDS[int(place)] for place in places)
+
+
+KEYS = st.sets(st.integers(0, 30), min_size=1, max_size=8).map(sorted)
+STEPS = st.lists(
+    st.one_of(
+        st.tuples(st.sampled_from(("insert", "upsert", "delete")), KEYS),
+        st.tuples(st.sampled_from(("flush", "compact", "restart", "crash", "reload", "fill", "thin")), st.just([])),
+    ),
+    min_size=1,
+    max_size=12,
+)
+
+
+async def step(world: World, client: TextClient, texts: dict[int, str], what: str, keys: list[int], seed: int) -> None:
+    """One step of a history, on the world and on the plain texts."""
+    chance = np.random.default_rng(seed)
+    match what:
+        case "fill":
+            keys = list(range(1000, 1000 + MANY))
+            what = "upsert"
+        case "thin":
+            keys, what = [key for key in texts if key % 3 == seed % 3], "delete"
+    if what == "insert":
+        keys = [key for key in keys if key not in texts]
+    if what in ("insert", "upsert") and keys:
+        made = {key: text_of(chance) for key in keys}
+        rows = [{"id": key, "text": text} for key, text in made.items()]
+        await (client.insert(rows) if what == "insert" else client.upsert(rows))
+        texts |= made
+    elif what == "delete" and keys:
+        await client.delete_ids(keys)
+        for key in keys:
+            texts.pop(key, None)
+    elif what == "flush":
+        await client.flush()
+    elif what == "compact":
+        await client.flush()
+        await client.compact()
+    elif what == "reload":
+        await client.release()
+        await client.load()
+    elif what in ("restart", "crash"):
+        await (world.restart() if what == "restart" else world.crash(seed))
+        await client.load()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shards", [1, 4])
+@settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(steps=STEPS, seed=st.integers(0, 1 << 20))
+def test_scores_are_those_of_the_whole_collection_at_any_moment(
+    shards: int, steps: list[tuple[str, list[int]]], seed: int
+) -> None:
+    async def scenario(world: World) -> None:
+        client, texts = TextClient(world), dict[int, str]()
+        await client.create_texts(shards)
+        chance = np.random.default_rng(seed)
+        for number, (what, keys) in enumerate(steps):
+            await step(world, client, texts, what, keys, seed + number)
+            queries = [text_of(chance) for _ in range(3)]
+            check_reply(await client.ask(*queries), texts, queries, 5)
+
+    with pytest.MonkeyPatch.context() as patch:
+        if seed % 2:
+            patch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)  # growing rows get an index at once
+        run(scenario, Options(codec=seed % 3 == 0, query_nodes=1 + seed % 4))
+
+
+TALES = {
+    1: "the fox sees the hound",
+    2: "the hound sleeps",
+    3: "a fox a fox a fox",
+    4: "nothing of that kind",
+    5: "",
+    6: "hound and fox and hare and goose and gander",
+}
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_every_way_to_ask(shards: int) -> None:
+    """Filters and partitions choose among scores of the whole collection; keys ask by their rows' texts; pages, ranges
+    and fusion see the same scores."""
+
+    async def scenario(world: World) -> None:
+        client = TextClient(world)
+        await client.create_texts(shards, bm25_k1="1.5", bm25_b="0.5")
+        await client.create_partition("p")
+        await client.insert([{"id": key, "text": text, "value": key} for key, text in TALES.items() if key % 2])
+        await client.flush()
+        rows = [{"id": key, "text": text, "value": key} for key, text in TALES.items() if not key % 2]
+        await client.insert(rows, partition="p")
+        scores = reference(TALES, "fox hound fox", 1.5, 0.5)
+        ranked = sorted(scores, key=lambda key: -scores[key])
+
+        async def asked(*texts: str, **more: Any) -> dict[int, float]:
+            reply = await client.ask(*(texts or ("fox hound fox",)), **more)
+            return dict(zip(python_values(reply.keys), reply.scores.tolist(), strict=True))
+
+        def near(found: dict[int, float], keys: Sequence[int]) -> None:
+            assert list(found) == list(keys)
+            np.testing.assert_allclose(list(found.values()), [scores[key] for key in keys], rtol=3e-7)
+
+        near(await asked(), ranked)
+        near(await asked(filter="value > 1"), [key for key in ranked if key > 1])
+        near(await asked(partitions=("p",)), [key for key in ranked if not key % 2])
+        near(await asked(params={"ignore_growing": "true"}), [key for key in ranked if key % 2])
+        near(await asked(limit=2, params={"offset": "1"}), ranked[1:3])
+        edge = (scores[ranked[0]] + scores[ranked[1]]) / 2
+        near(await asked(params={"params": f'{{"radius": {edge}}}'}), ranked[:1])
+        assert await asked("of words that nobody uses") == {4: pytest.approx(reference(TALES, "of that", 1.5, 0.5)[4])}
+        assert await asked("", "...") == {}
+        known = reference(TALES, TALES[2], 1.5, 0.5)
+        by_key = await client.ask(ids=Column(np.array([2, 5])))
+        assert by_key.counts.tolist() == [len(known), 0]
+        np.testing.assert_allclose(by_key.scores, sorted(known.values(), reverse=True), rtol=3e-7)
+
+        pages: list[int] = []
+        params = {"iterator": "True", "search_iter_v2": "True", "search_iter_batch_size": "1"}
+        for _ in ranked:
+            reply = await client.ask("fox hound fox", params=params)
+            pages += python_values(reply.keys)
+            params |= {"search_iter_id": reply.iterator_token, "search_iter_last_bound": str(reply.iterator_last_bound)}
+        assert pages == ranked
+        with pytest.raises(BadParameterError, match="please provide varchar/text for BM25 Function based search"):
+            await client.search([1.0, 2.0], params={"anns_field": "terms"})
+        with pytest.raises(RequestError, match="not allowed to retrieve raw data of field terms"):
+            await client.rows(fields=("terms",))
+        assert set((await client.rows(fields=("*",)))[0]) == {"id", "text", "value"}
+
+    run(scenario, Options(codec=shards == 3))
+
+
+def test_another_field_names_the_language() -> None:
+    """Texts are analysed by the language that their row says, queries by the one that the search says."""
+    several = {
+        "by_field": "language",
+        "analyzers": {"default": {}, "en": {"type": "english"}},
+        "alias": {"english": "en"},
+    }
+    params = {**TEXT.type_params, "multi_analyzer_params": json.dumps(several)}
+    language = FieldSchema(0, "language", DataType.VARCHAR, nullable=True, type_params={"max_length": "9"})
+
+    async def scenario(world: World) -> None:
+        client = TextClient(world)
+        client.fields = (ID, msgspec.structs.replace(TEXT, type_params=params), language)
+        await client.create_texts()
+        said = ["en", "english", "french", None]
+        await client.insert([{"id": key, "text": "running foxes", "language": one} for key, one in enumerate(said)])
+
+        async def found(query: str, **more: str) -> set[int]:
+            return set(python_values((await client.ask(query, params=more)).keys))
+
+        assert await found("foxes") == {2, 3}
+        assert await found("foxes", analyzer_name="english") == await found("fox") == {0, 1}
+        await client.upsert([{"id": 2, "language": "en"}], partial_update=True)
+        assert await found("fox") == {0, 1, 2}
+
+    run(scenario)

@@ -1,0 +1,80 @@
+"""Flush as those see it who wait for it, by name, by time or by segment ids alone, and many flushes at once."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from elanus.meta.records import SHARDS
+from elanus.model.requests import FlushedCollection, FlushRequest, FlushStateRequest
+from elanus.testing.harness.standalone import World
+from tests.nodes.node_calls import Client, rows
+
+
+async def _flush(client: Client) -> FlushedCollection:
+    (flushed,) = await client.proxy.flush(FlushRequest(collections=(client.name,)))
+    return flushed
+
+
+async def _wait(world: World, **named: Any) -> int:
+    """Ask by segment ids until all is sealed; how often it was not."""
+    for turn in range(100):
+        if await world.proxy.flush_state(FlushStateRequest(**named)):
+            return turn
+        await world.sleep(0.01)
+    raise AssertionError(f"still not flushed: {named}")
+
+
+async def _growing_rows(world: World) -> int:
+    names = [item.key.removeprefix(SHARDS) for item in await world.meta.range(SHARDS)]
+    return sum([sum((await world.process.streaming.status(name)).row_counts.values()) for name in names])
+
+
+@pytest.mark.parametrize("timed", [False, True])
+def test_a_flush_is_waited_for_by_segment_ids_alone(composed: Any, timed: bool) -> None:
+    async def scenario(world: World) -> None:
+        clients = [Client(world, name) for name in ("one", "two")]
+        for client in clients:
+            await client.create(shard_count=2)
+        waits = 0
+        for first in range(0, 30, 10):
+            for client in clients:
+                await client.insert(rows(range(first, first + 10)))
+            flushes = [await _flush(client) for client in clients]
+            timestamp = max(one.timestamp for one in flushes) if timed else 0
+            named = tuple(segment_id for one in flushes for segment_id in one.segment_ids)
+            waits += await _wait(world, segment_ids=named, timestamp=timestamp)
+            assert await _growing_rows(world) == 0
+        assert waits, "nothing was waited for"
+        assert await _wait(world, segment_ids=(await _flush(clients[0])).segment_ids) == 0
+
+    composed(scenario)
+
+
+def test_nobody_waits_for_segments_that_are_gone(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.insert(rows(range(10)))
+        flushed = await _flush(client)
+        assert min(flushed.segment_ids) < 0, "the rows were to be growing still"
+        await client.drop()
+        for ids in (flushed.segment_ids, (), (12345,), (12345, -12345)):
+            assert await world.proxy.flush_state(FlushStateRequest(segment_ids=ids, timestamp=flushed.timestamp))
+
+    composed(scenario)
+
+
+def test_many_flushes_of_one_channel_get_in_nobodys_way(composed: Any) -> None:
+    async def scenario(world: World) -> None:
+        clients = [Client(world, f"c{number}") for number in range(12)]
+        for client in clients:
+            await client.create()
+        for first in range(0, 30, 10):
+            await asyncio.gather(*[client.insert(rows(range(first, first + 10))) for client in clients])
+            await asyncio.gather(*[client.flush() for client in clients])
+        assert [event.line() for event in world.process.events.kept("flush.failed")] == []
+
+    composed(scenario, pchannel_count=1)

@@ -1,0 +1,228 @@
+"""Shards that are asked together answer as if each had been asked alone, and in fewer messages."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any, cast
+
+import msgspec
+import numpy as np
+import pytest
+
+from elanus.base.errors import ElanusError, UnavailableError
+from elanus.base.runtime.interfaces import Doors
+from elanus.model.channel import ORIGIN
+from elanus.model.errors import ChannelNotAvailableError, SegmentNotFoundError
+from elanus.model.reads import Found, ShardRead, VectorQuery
+from elanus.model.requests import CollectionReply, CollectionRequest, Consistency
+from elanus.model.schema import CollectionSchema
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.protocols.codec import encode
+from elanus.nodes.protocols.contracts import SegmentRead
+from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, ShardReads, asked
+from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.query.node import QueryNode
+from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.query_batching import Together
+from elanus.testing.fakes import virtual_time
+from elanus.testing.fakes.network import MemoryTransport
+from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
+from elanus.testing.harness.standalone import outcome
+from tests.nodes.node_calls import Client, row
+
+SHARDS = 4
+EVENTUALLY = Consistency(level=ConsistencyLevel.EVENTUALLY)
+FILTERS = ("", "value < 3", "id in [1, 2, 3, 50, 51]", "value == 99", "no_such_field == 1")
+
+
+async def filled(world: ClusterWorld) -> tuple[Client, CollectionReply]:
+    """A collection whose shards have sealed rows, growing rows and deletes."""
+    client = Client(cast("Any", world), "c")
+    await client.create(shard_count=SHARDS)
+    await client.insert([row(number, number % 7) for number in range(200)])
+    await client.flush()
+    await client.insert([row(number, number % 7) for number in range(200, 240)])
+    await client.delete_ids([3, 50, 201])
+    assert await client.count() == 237
+    return client, await client.proxy.describe_collection(CollectionRequest(collection="c"))
+
+
+def drawn(chance: random.Random, schema: CollectionSchema) -> ShardRead:
+    """A search or a query of any kind."""
+    ids = {field.name: field.field_id for field in schema.fields}
+    read = ShardRead(
+        vchannel="",
+        level=chance.choice(list(ConsistencyLevel)),
+        filter=chance.choice(FILTERS),
+        output_field_ids=tuple(chance.sample([ids["value"], ids["name"]], chance.randint(0, 2))),
+        ignore_growing=chance.random() < 0.2,
+        limit=chance.choice([-1, 5, 1000]),
+    )
+    if chance.random() < 0.4:
+        return msgspec.structs.replace(read, count_only=chance.random() < 0.5)
+    queries = np.array([[chance.uniform(0, 240), 0.0] for _ in range(chance.randint(1, 3))], np.float32)
+    vector = VectorQuery(field_id=ids["vector"], metric="L2", k=chance.randint(1, 60), queries=queries)
+    return msgspec.structs.replace(read, vector=vector)
+
+
+def told(answer: ReadAnswer) -> object:
+    """What can be compared."""
+    return (type(answer), answer.message) if isinstance(answer, ElanusError) else encode(answer)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("codec", [False, True], ids=["direct", "codec"])
+def test_any_read_is_answered_as_by_single_calls(codec: bool) -> None:
+    """Every node is asked about all shards; those of others it refuses, each by itself."""
+
+    async def scenario(world: ClusterWorld) -> None:
+        _, described = await filled(world)
+        chance, seen = random.Random(7), Counter[type]()
+        nodes = world.members["proxy 1"].process.membership.peers.streaming
+        for _ in range(30):
+            vchannels = tuple(chance.sample(described.virtual_channels, chance.randint(1, SHARDS)))
+            read = drawn(chance, described.schema)
+            for node in nodes.values():
+                reads = ShardReads(read=read, vchannels=vchannels, at_timestamps=(0,) * len(vchannels))
+                alone = [await outcome(asked(node, one)) for one in reads.each]
+                together = await node.read_shards(reads)
+                assert list(map(told, together)) == list(map(told, alone)), read
+                seen.update(map(type, together))
+        assert len(seen) > 3 and seen[ChannelNotAvailableError], seen
+
+    play_cluster(scenario, ClusterOptions(codec=codec, pchannel_count=SHARDS))
+
+
+@pytest.fixture
+def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
+    """Reads that cross the network, by who answers and the name of the call."""
+    found, run = Counter[tuple[str, str]](), MemoryTransport._run
+
+    async def counted(self: MemoryTransport, there: MemoryTransport, method: Any, work: Any) -> Any:
+        if method.name in ("search", "query", "read_shards", "read_segments"):
+            found[there.name, method.name] += 1
+        return await run(self, there, method, work)
+
+    monkeypatch.setattr(MemoryTransport, "_run", counted)
+    return found
+
+
+@pytest.mark.slow
+def test_a_search_takes_one_call_to_each_node(calls: Counter[tuple[str, str]]) -> None:
+    async def scenario(world: ClusterWorld) -> None:
+        client, _ = await filled(world)
+        for read in (client.ids, partial(client.search, [7.0, 0.0])):
+            calls.clear()
+            await read(consistency=EVENTUALLY)
+            assert calls == {("streaming 1", "read_shards"): 1, ("query 1", "read_segments"): 1}
+
+    play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, streaming=1, query=1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "name"), [(StreamingNode, "read_shards"), (QueryNode, "read_segments")])
+def test_nodes_of_an_older_release_are_asked_one_by_one(
+    kind: type, name: str, monkeypatch: pytest.MonkeyPatch, calls: Counter[tuple[str, str]]
+) -> None:
+    async def refuse(*_: Any, **__: Any) -> None:
+        raise NotOfferedError("does not offer this call")
+
+    async def scenario(world: ClusterWorld) -> None:
+        client, _ = await filled(world)
+        calls.clear()
+        assert [key for key, _ in await client.search([2.9, 0.0], 3)] == [2, 4, 1]
+        assert len(await client.ids()) == 237
+        assert sum(count for (_, call), count in calls.items() if call in ("search", "query")) >= 2 * SHARDS
+
+    monkeypatch.setattr(kind, name, refuse)
+    play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, query=1))
+
+
+# --- parts for query nodes ------------------------------------------------------------------------------------------
+def part(segment_id: int, vector: VectorQuery | None = None) -> SegmentRead:
+    read = ShardRead(vchannel=f"v{segment_id}", level=ConsistencyLevel.BOUNDED, vector=vector)
+    return SegmentRead(segment_ids=(segment_id,), deletes_through=ORIGIN, read=read)
+
+
+def test_vectors_that_parts_share_are_sent_once() -> None:
+    one, other = (VectorQuery(field_id=1, metric="L2", k=3, queries=np.ones((1, 999), np.float32)) for _ in range(2))
+    reads = [part(1, one), part(2, one), part(3, other)]
+    packed = SegmentReads.of(reads)
+    assert [found.read.vector for found in packed.each] == [one, one, other]
+    assert [found.read.vchannel for found in packed.each] == ["v1", "v2", "v3"]
+    assert 2 * 4 * 999 < len(encode(packed)) < 3 * 4 * 999
+    assert SegmentReads.of([part(1), part(2)]).each == (part(1), part(2))
+
+
+class Node:
+    """Finds as many rows as the segment's id says; refuses segment 0. `fails`: every call."""
+
+    def __init__(self) -> None:
+        self.calls: list[int] = []
+        self.fails = False
+
+    async def query(self, read: SegmentRead) -> Found:
+        self.calls.append(1)
+        return await self._found(read)
+
+    async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
+        self.calls.append(len(reads.reads))
+        if self.fails:
+            raise UnavailableError("not now")
+        return tuple([await outcome(self._found(one)) for one in reads.each])
+
+    async def _found(self, read: SegmentRead) -> Found:
+        if not read.segment_ids[0]:
+            raise SegmentNotFoundError(0)
+        return Found(row_count=read.segment_ids[0])
+
+
+def played(scenario: Callable[[Doors, Node, Callable[[int], Any]], Any]) -> None:
+    async def main(doors: Doors) -> None:
+        node, together = Node(), Together(doors.clock)
+        await scenario(doors, node, lambda number: outcome(together.query(cast("Any", node), part(number))))
+
+    virtual_time.run(main)
+
+
+def test_parts_that_come_at_about_the_same_time_go_together() -> None:
+    async def scenario(doors: Doors, node: Node, ask: Callable[[int], Any]) -> None:
+        async def later(number: int) -> Any:
+            await doors.clock.sleep(0)
+            return await ask(number)
+
+        one, nothing, three, last = await asyncio.gather(ask(1), ask(0), later(3), later(4))
+        assert [one.row_count, three.row_count, last.row_count] == [1, 3, 4]
+        assert isinstance(nothing, SegmentNotFoundError)
+        assert node.calls == [4]
+        assert (await ask(5)).row_count == 5
+        assert node.calls == [4, 1]
+
+    played(scenario)
+
+
+def test_a_call_that_fails_fails_for_all_parts_and_no_later_one() -> None:
+    async def scenario(doors: Doors, node: Node, ask: Callable[[int], Any]) -> None:
+        node.fails = True
+        found = await asyncio.gather(ask(1), ask(2))
+        assert [type(one) for one in found] == [UnavailableError] * 2 and found[0] is not found[1]
+        node.fails = False
+        assert [one.row_count for one in await asyncio.gather(ask(1), ask(2))] == [1, 2]
+
+    played(scenario)
+
+
+def test_a_part_whose_caller_is_gone_leaves_no_other_waiting() -> None:
+    async def scenario(doors: Doors, node: Node, ask: Callable[[int], Any]) -> None:
+        first, second = asyncio.ensure_future(ask(1)), asyncio.ensure_future(ask(2))
+        await doors.clock.sleep(0)
+        first.cancel()
+        assert isinstance(await second, ElanusError)
+        assert (await ask(2)).row_count == 2
+        assert node.calls == [1]
+
+    played(scenario)

@@ -1,0 +1,61 @@
+"""How the coordinator deals out the parts of every limit, to proxies that come, go and are hard to reach."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+
+from elanus.base.errors import ReplyLostError, UnavailableError
+from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.coordinator.enforcement.rate_limit_shares import Allotment
+from elanus.nodes.protocols.contracts import WHOLE_LIMIT
+from elanus.testing.fakes.virtual_time import VirtualClock
+
+
+class Told:
+    """A proxy that may not be reached, or whose answer may be lost."""
+
+    def __init__(self, chance: random.Random) -> None:
+        self.part = 0
+        self.trouble = 0.0
+        self._chance = chance
+
+    async def invalidate(self, collection_id: int) -> None:
+        return
+
+    async def allot(self, part: int, grows: bool) -> int:
+        if self._chance.random() < self.trouble:
+            raise UnavailableError("no way")
+        self.part = part if grows else min(part, self.part)
+        if self._chance.random() < self.trouble:
+            raise ReplyLostError("no answer")
+        return self.part
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_parts_never_exceed_the_whole_and_become_fair(seed: int) -> None:
+    chance = random.Random(seed)
+    proxies: dict[int, Told] = {}
+
+    async def play() -> None:
+        allotment = Allotment(VirtualClock(), Peers(proxies=proxies))
+        for step in range(60):
+            if chance.random() < 0.3:
+                proxies[step] = Told(chance)
+            if proxies and chance.random() < 0.2:
+                del proxies[chance.choice(list(proxies))]
+            if chance.random() < 0.1:
+                allotment = Allotment(VirtualClock(), Peers(proxies=proxies))
+            for proxy in proxies.values():
+                proxy.trouble = chance.choice((0.0, 0.0, 0.5, 1.0))
+            await allotment.deal()
+            assert sum(proxy.part for proxy in proxies.values()) <= WHOLE_LIMIT
+        for proxy in proxies.values():
+            proxy.trouble = 0.0
+        while not await allotment.deal():
+            pass
+        assert {proxy.part for proxy in proxies.values()} <= {WHOLE_LIMIT // max(len(proxies), 1)}
+
+    asyncio.run(play())

@@ -1,0 +1,48 @@
+"""The rule of the log on a broker (`elanus.wal.mq.fencing`), switched off in part, for tests that must notice it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+from elanus.wal.mq import reader, writer
+from elanus.wal.mq.fencing import Claim, Kind, Standing, accept
+
+
+def any_open(standing: Standing, claim: Claim) -> Standing | None:
+    """A broker that fences by the order of calls."""
+    return Standing(claim.term, 0, claim.token) if claim.kind == Kind.OPEN else accept(standing, claim)
+
+
+def any_number(standing: Standing, claim: Claim) -> Standing | None:
+    """Whatever the current owner sent counts: copies too, and what follows a lost message."""
+    if claim.kind == Kind.DATA and claim.term == standing.term:
+        return standing._replace(next_number=claim.number + 1)
+    return accept(standing, claim)
+
+
+def any_term(standing: Standing, claim: Claim) -> Standing | None:
+    """Whoever was the owner still is one: each term has its own numbers, and no fence stops it."""
+    if claim.kind == Kind.DATA and claim.term < standing.term:
+        return standing
+    return accept(standing, claim)
+
+
+@contextmanager
+def rule(instead: Callable[[Standing, Claim], Standing | None]) -> Iterator[None]:
+    """All that read topics go by another rule."""
+    with patch.object(reader, "accept", instead), patch.object(writer, "accept", instead):
+        yield
+
+
+@contextmanager
+def belief() -> Iterator[None]:
+    """Owners take the broker's answer for the proof that a message counts, and read no gap."""
+
+    async def believe(self: writer.Ownership, claim: Claim, told: Any) -> Any:
+        return told or self.last
+
+    with patch.object(writer.Ownership, "where_counted", believe):
+        yield

@@ -1,0 +1,176 @@
+"""Processes of the `elanus` command that need not load it: they are forked from one that has.
+
+To load it takes a second of a core, and the tests start hundreds of servers, and helpers of `elanus.connect`. Each has
+the arguments, the environment, the folder and the output that it is given, as if it had been started anew.
+
+    python forked.py DESCRIPTOR     is the process that has loaded it, and forks for whoever writes to that socket
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import weakref
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from typing import IO, NoReturn
+
+REQUEST_BYTES_MAX = 200_000
+NUMBER_BYTES = 20
+HELPER = "helper"
+"""In place of a command: be the helper of a folder."""
+
+
+def for_python(environment: Mapping[str, str]) -> dict[str, str]:
+    """The variables that Python itself reads as it starts."""
+    return {name: value for name, value in environment.items() if name.startswith("PYTHON")}
+
+
+OWN = for_python(os.environ)
+
+
+def serves(environment: Mapping[str, str]) -> bool:
+    """Whether a process with that environment may be forked: it would have loaded the same."""
+    return sys.platform == "linux" and for_python(environment) == OWN
+
+
+class Forked:
+    """A process, by as much of `subprocess.Popen` as tests use."""
+
+    def __init__(self, words: Sequence[str], stderr: int, environment: Mapping[str, str]) -> None:
+        self.returncode: int | None = None
+        self._lock = threading.Lock()
+        output, theirs = os.pipe()
+        self.stdout: IO[str] = open(output)  # noqa: SIM115 - it is read and closed like that of `subprocess.Popen`
+        self._told, telling = os.pipe()
+        weakref.finalize(self, os.close, self._told)
+        request = json.dumps([[*map(str, words)], dict(environment), os.getcwd()]).encode()
+        try:
+            socket.send_fds(_loaded()[0], [request], [theirs, stderr, telling])
+        finally:
+            os.close(theirs)
+            os.close(telling)
+        self.pid = int(os.read(self._told, NUMBER_BYTES))
+
+    def wait(self, timeout: float | None = None) -> int:
+        """The exit code, negative for a signal; TimeoutExpired."""
+        waiting = select.poll()
+        waiting.register(self._told, select.POLLIN)
+        if self.returncode is None and waiting.poll(None if timeout is None else 1000 * timeout):
+            with self._lock:
+                if self.returncode is None:
+                    self.returncode = int(os.read(self._told, NUMBER_BYTES))
+        if self.returncode is None:
+            raise subprocess.TimeoutExpired("elanus", timeout or 0)
+        return self.returncode
+
+    def poll(self) -> int | None:
+        """The exit code, or None while it runs."""
+        try:
+            return self.wait(0)
+        except subprocess.TimeoutExpired:
+            return None
+
+    def send_signal(self, number: int) -> None:
+        """Unless it has ended."""
+        with suppress(ProcessLookupError):
+            if self.poll() is None:
+                os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        """SIGTERM."""
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        """SIGKILL."""
+        self.send_signal(signal.SIGKILL)
+
+
+@cache
+def _loaded() -> tuple[socket.socket, subprocess.Popen[bytes]]:
+    """The way to the process that has loaded the command, and that process; it ends with this one."""
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with theirs:
+        command = [sys.executable, "-P", __file__, str(theirs.fileno())]
+        nothing = subprocess.DEVNULL
+        process = subprocess.Popen(
+            command, stdin=nothing, stdout=nothing, pass_fds=[theirs.fileno()], start_new_session=True
+        )
+    return ours, process
+
+
+# --- in that process ------------------------------------------------------------------------------------------------
+def was_forked(asking: socket.socket) -> bool:
+    """Fork a process for every request: True in each of them. False here, when nobody can ask any more."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    while True:
+        request, descriptors, _, _ = socket.recv_fds(asking, REQUEST_BYTES_MAX, 3)
+        if not request:
+            return False
+        if os.fork() == 0:
+            asking.close()
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            output, errors, telling = descriptors
+            process = os.fork()
+            if process:
+                os.close(output)
+                os.close(errors)
+                _watch(process, telling)
+            os.close(telling)
+            _become(request, output, errors)
+            return True
+        for descriptor in descriptors:
+            os.close(descriptor)
+
+
+def _watch(process: int, telling: int) -> NoReturn:
+    """Tell the number of the process, and its exit code when it has ended."""
+    try:
+        os.closerange(0, 3)  # whoever reads what the tests say need not wait for this
+        os.write(telling, b"%*d" % (NUMBER_BYTES, process))
+        code = os.waitstatus_to_exitcode(os.waitpid(process, 0)[1])
+        os.write(telling, b"%*d" % (NUMBER_BYTES, code))
+    finally:
+        os._exit(0)
+
+
+def _become(request: bytes, output: int, errors: int) -> None:
+    """Take on the arguments, the environment, the folder and the output that were asked for."""
+    words, environment, folder = json.loads(request)
+    os.setsid()
+    for given, own in ((output, 1), (errors, 2)):
+        os.dup2(given, own)
+        os.close(given)
+    os.chdir(folder)
+    os.environ.clear()
+    os.environ.update(environment)
+    sys.argv[1:] = words
+
+
+if __name__ == "__main__":
+    from elanus.app import cli
+    from elanus.app.commands import cluster
+    from elanus.app.config import settings
+    from elanus.app.server import embedded_server
+    from elanus.index.scan import faiss_kernels
+    from elanus.wire.proto.messages import messages
+
+    assert cluster  # loaded here, as is what a process loads when it starts to serve
+    settings.describe()
+    faiss_kernels.library()
+    messages()
+    gc.collect()
+    gc.freeze()
+    if was_forked(socket.socket(fileno=int(sys.argv[1]))):
+        if sys.argv[1] == HELPER:
+            embedded_server.main(*sys.argv[2:])
+        else:
+            cli.main()

@@ -1,0 +1,24 @@
+"""The checked models in `models/`, which are no package: loaded by file name, beside what they share."""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+from pathlib import Path
+from types import ModuleType
+
+
+def load(name: str) -> ModuleType:
+    """The module `models/<name>.py`."""
+    folder = Path(__file__).resolve().parents[2] / "models"
+    path = folder / f"{name}.py"
+    spec = importlib.util.spec_from_file_location(f"models_{name}", path)
+    assert spec is not None and spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[spec.name] = module
+    sys.path.insert(0, str(folder))
+    try:
+        spec.loader.exec_module(module)
+    finally:
+        sys.path.remove(str(folder))
+    return module

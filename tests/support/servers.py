@@ -1,0 +1,173 @@
+"""A real server process: started without waiting, watched, killed, timed."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psutil
+
+from elanus.app import embedded
+from tests.support import forked
+
+ANNOUNCE_S_MAX = 60.0
+STOP_S_MAX = 12.0
+COMMAND_S_MAX = 120.0
+
+# Small sizes, so that flushes, index builds and merges go on all the time.
+BUSY = (
+    *("--set", "segment.flush_bytes_max=65536"),
+    *("--set", "segment.segment_bytes_max=1048576"),
+    *("--set", "segment.flush_idle_s=0.5"),
+    *("--set", "compaction.retention_ms=0"),
+    *("--set", "log.file_bytes_max=65536"),
+    *("--log-level", "info"),
+)
+
+
+class StartRefusedError(Exception):
+    """The server ended before it answered: exit code, what it said."""
+
+
+class DrillServer:
+    """`elanus serve` on a folder; on port 0 unless the flags say otherwise. It is forked from a process that has loaded
+    the command, unless it is to start `anew`, as a user's does, or behind the `prefix` of another command."""
+
+    def __init__(self, folder: Path, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
+        self.folder = folder
+        self.started_s = time.monotonic()
+        self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
+        words = ["serve", "--data", str(folder)]
+        # One process, however many cores there are: tests look into it.
+        for flag, value in (("--port", "0"), ("--metrics-port", "-1"), ("--processes", "1")):
+            words += [] if flag in flags else [flag, value]
+        words += flags
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
+        self.process: subprocess.Popen[str] | forked.Forked
+        if forked.serves(environment) and not prefix and not anew:
+            self.process = forked.Forked(words, self.said.fileno(), environment)
+        else:
+            self.process = subprocess.Popen(
+                [*prefix, sys.executable, "-m", "elanus", *words],
+                stdout=subprocess.PIPE,
+                stderr=self.said,
+                text=True,
+                start_new_session=True,
+                env=environment,
+            )
+        self.announcement = ""
+        self.address = ""
+
+    def wait_ready(self) -> DrillServer:
+        """Until it has told its address."""
+        assert self.process.stdout is not None
+        self.announcement = self.process.stdout.readline().strip()
+        if " on " not in self.announcement:
+            self.process.wait(ANNOUNCE_S_MAX)
+            raise StartRefusedError(self.process.returncode, self.errors())
+        self.address = self.announcement.partition(" on ")[2].split(",")[0]
+        return self
+
+    @property
+    def uri(self) -> str:
+        """For MilvusClient."""
+        return f"http://{self.address}"
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process still runs."""
+        return self.process.poll() is None
+
+    def errors(self) -> str:
+        """What it wrote to standard error so far."""
+        self.said.seek(0)
+        return self.said.read()
+
+    def kill(self) -> None:
+        """SIGKILL, and wait for the end; an ended one is let go."""
+        self.process.kill()
+        self.process.wait()
+        if self.process.stdout is not None:
+            self.process.stdout.close()
+
+    def stop(self) -> int:
+        """SIGTERM, and the exit code."""
+        self.process.terminate()
+        try:
+            return self.process.wait(STOP_S_MAX)
+        finally:
+            self.kill()
+
+
+def elanus(*words: str) -> subprocess.CompletedProcess[str]:
+    """A command of Elanus that ends by itself, forked likewise."""
+    if not forked.serves(os.environ):
+        command = [sys.executable, "-m", "elanus", *words]
+        return subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_S_MAX)
+    with tempfile.TemporaryFile("w+") as errors:
+        process = forked.Forked(words, errors.fileno(), os.environ)
+        late = threading.Timer(COMMAND_S_MAX, process.kill)
+        late.start()
+        try:
+            with process.stdout as output:
+                said = output.read()
+            code = process.wait()
+        finally:
+            late.cancel()
+        errors.seek(0)
+        return subprocess.CompletedProcess(words, code, said, errors.read())
+
+
+_start_helper = embedded.start_helper
+
+
+def start_helper(folder: str, runtime: str, verdict: int) -> None:
+    """In place of the one of `elanus.app.embedded`: forked likewise."""
+    if forked.serves(os.environ):
+        forked.Forked([forked.HELPER, folder, runtime], verdict, os.environ).stdout.close()
+    else:
+        _start_helper(folder, runtime, verdict)
+
+
+def unhurried(said: str) -> str:
+    """What a process said, but for the warnings that a busy machine brings about."""
+    return "".join(line for line in said.splitlines(keepends=True) if " loop.held " not in line)
+
+
+def wait_for_address(up: subprocess.Popen[str]) -> str:
+    """The proxy's address, which `elanus up` tells when it serves; the other roles must have come before."""
+    assert up.stdout is not None
+    said = ""
+    for line in up.stdout:
+        said += line
+        proxy = re.search(r"proxy 1: Elanus .* on ([\d.:]+)", said)
+        if proxy and all(f"{role} 1: Elanus" in said for role in ("coordinator", "streaming", "query", "data")):
+            return proxy[1]
+    raise AssertionError(said)
+
+
+ONE_OF_EACH = ("--coordinators", "1", "--streaming", "2", "--query", "1", "--data", "1", "--proxies", "1")
+
+
+@contextmanager
+def cluster(folder: Path, *flags: str) -> Iterator[str]:
+    """`elanus up`, by the address of its proxy; killed with all its processes in the end."""
+    command = [sys.executable, "-m", "elanus", "up", "--folder", str(folder), "--port", "0", *ONE_OF_EACH, *flags]
+    up = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    try:
+        yield wait_for_address(up)
+    finally:
+        family = psutil.Process(up.pid).children(recursive=True)
+        for process in family:
+            process.kill()
+        up.kill()
+        psutil.wait_procs(family, timeout=30)
+        up.wait(30)

@@ -1,0 +1,336 @@
+"""Real services for tests: etcd and S3-compatible servers as processes of the test, ended by it.
+
+A service that the machine lacks skips the tests that need it, in one line that says how to get it.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import hmac
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Sequence
+from email.utils import formatdate
+from pathlib import Path
+
+import pytest
+
+READY_S_MAX = 60.0
+
+PORTS = range(20_000, 32_000)
+"""Below those that systems give to connections, so that no connection takes one before its server does."""
+_given: set[int] = set()
+
+
+def free_port(count: int = 1) -> int:
+    """A port that nobody listens on, and that was not given before, the first of so many in a row; chosen by chance, as
+    other processes of tests look for theirs at the same time."""
+    while True:
+        first = random.SystemRandom().choice(PORTS)
+        ports = set(range(first, first + count))
+        if ports & _given:
+            continue
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            for port in ports:
+                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            _given.update(ports)
+            return first
+
+
+def find_etcd() -> str:
+    """Path of the etcd program; skips the test when there is none."""
+    found = shutil.which("etcd")
+    if found is None:
+        pytest.skip("needs etcd: apt-get install etcd-server")
+    return found
+
+
+class Service:
+    """A server process on a port of the loopback interface."""
+
+    def __init__(self, command: Sequence[str], port: int, log: Path, environment: dict[str, str] | None = None) -> None:
+        self._command = list(command)
+        self._environment = {**os.environ, **(environment or {})}
+        self._log = log
+        self.port = port
+        self.process = self._spawn()
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        with self._log.open("ab") as log:
+            return subprocess.Popen(
+                self._command, stdout=log, stderr=log, env=self._environment, start_new_session=True
+            )
+
+    def wait_ready(self) -> None:
+        """Until it takes connections."""
+        end_s = time.monotonic() + READY_S_MAX
+        while time.monotonic() < end_s:
+            assert self.process.poll() is None, self._log.read_text(errors="replace")[-2000:]
+            try:
+                socket.create_connection(("127.0.0.1", self.port), 1).close()
+                return
+            except OSError:
+                time.sleep(0.05)
+        raise AssertionError(f"not ready: {self._log.read_text(errors='replace')[-2000:]}")
+
+    def pause(self) -> None:
+        """Stop it where it stands (SIGSTOP); it keeps its connections and answers nothing."""
+        self.process.send_signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Let it go on."""
+        self.process.send_signal(signal.SIGCONT)
+
+    def kill(self) -> None:
+        """End it without warning."""
+        self.process.send_signal(signal.SIGCONT)
+        self.process.kill()
+        self.process.wait()
+
+    def start_again(self) -> None:
+        """The same command on the same port and folder."""
+        self.process = self._spawn()
+        self.wait_ready()
+
+
+class Etcd(Service):
+    """A member of an etcd, which is ready when it knows of a leader."""
+
+    def __init__(self, folder: Path, name: str, peers: dict[str, int], flags: Sequence[str], scheme: str) -> None:
+        port, self._health_port = free_port(), free_port()
+        url, peer_url = f"{scheme}://127.0.0.1:{port}", f"http://127.0.0.1:{peers[name]}"
+        members = ",".join(f"{member}=http://127.0.0.1:{peer}" for member, peer in peers.items())
+        command = [find_etcd(), "--name", name, "--data-dir", str(folder / name), "--listen-client-urls", url]
+        command += ["--advertise-client-urls", url, "--listen-peer-urls", peer_url]
+        command += ["--initial-advertise-peer-urls", peer_url, "--initial-cluster", members]
+        command += ["--listen-metrics-urls", f"http://127.0.0.1:{self._health_port}", *flags]
+        super().__init__(command, port, folder / f"{name}.log")
+
+    def wait_ready(self) -> None:
+        """Until it takes requests."""
+        super().wait_ready()
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        end_s = time.monotonic() + READY_S_MAX
+        while time.monotonic() < end_s:
+            with contextlib.suppress(OSError):
+                direct.open(f"http://127.0.0.1:{self._health_port}/health", timeout=5).close()
+                return
+            time.sleep(0.05)
+        raise AssertionError("etcd has no leader")
+
+
+def start_etcd(folder: Path, *flags: str, scheme: str = "http") -> Service:
+    """A one-member etcd with its data in `folder`, ready to serve."""
+    service = Etcd(folder, "etcd", {"etcd": free_port()}, flags, scheme)
+    service.wait_ready()
+    return service
+
+
+def start_etcd_members(folder: Path, count: int, *flags: str) -> list[Service]:
+    """An etcd of several members, ready to serve."""
+    peers = {f"member-{number}": free_port() for number in range(count)}
+    members: list[Service] = [Etcd(folder, name, peers, flags, "http") for name in peers]
+    for member in members:
+        member.wait_ready()
+    return members
+
+
+# --- object stores --------------------------------------------------------------------------------------------------
+SERVICES = Path(__file__).resolve().parents[2] / ".services"
+"""Where servers of tests are installed that the machine has no package of."""
+ACCESS_KEY, SECRET_KEY = "AKTEST", "SKTEST-SECRET"
+BUCKET = "elanus"
+AZURE_ACCOUNT = "devstoreaccount1"
+AZURE_KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
+"""Azurite's public account."""
+
+
+def s3_environment(port: int) -> dict[str, str]:
+    """What a process needs to reach an S3-compatible server of a test."""
+    return {
+        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
+        "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+        "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
+        "AWS_REGION": "us-east-1",
+    }
+
+
+def azure_environment(port: int) -> dict[str, str]:
+    """What a process needs to reach Azurite."""
+    return {
+        "AZURE_STORAGE_ACCOUNT_NAME": AZURE_ACCOUNT,
+        "AZURE_STORAGE_ACCOUNT_KEY": AZURE_KEY,
+        "AZURE_STORAGE_ENDPOINT": f"http://127.0.0.1:{port}/{AZURE_ACCOUNT}",
+    }
+
+
+def make_bucket(port: int) -> None:
+    """Create the bucket of the tests on an S3-compatible server, which may answer 503 for a while after it listens."""
+    boto3 = pytest.importorskip("boto3", reason="needs boto3, which moto brings: pip install 'moto[server]'")
+    botocore = pytest.importorskip("botocore.exceptions")
+    client = boto3.client(
+        "s3",
+        endpoint_url=f"http://127.0.0.1:{port}",
+        aws_access_key_id=ACCESS_KEY,
+        aws_secret_access_key=SECRET_KEY,
+        region_name="us-east-1",
+        config=boto3.session.Config(retries={"total_max_attempts": 1}),
+    )
+    end_s = time.monotonic() + READY_S_MAX
+    while time.monotonic() < end_s:
+        try:
+            client.create_bucket(Bucket=BUCKET)
+            return
+        except client.exceptions.BucketAlreadyOwnedByYou:
+            return
+        except client.exceptions.ClientError as error:
+            if error.response["ResponseMetadata"]["HTTPStatusCode"] < 500:
+                raise
+        except botocore.HTTPClientError:
+            pass
+        time.sleep(0.1)
+    raise AssertionError(f"nobody makes a bucket on port {port}")
+
+
+def start_moto(folder: Path) -> Service:
+    """moto's S3 server, which keeps everything in memory, with the tests' bucket."""
+    program = Path(sys.executable).with_name("moto_server")
+    if not program.exists():
+        pytest.skip("needs moto: pip install 'moto[server]'")
+    port = free_port()
+    service = Service([str(program), "-H", "127.0.0.1", "-p", str(port)], port, folder / "moto.log")
+    service.wait_ready()
+    make_bucket(port)
+    return service
+
+
+def start_azurite(folder: Path) -> Service:
+    """Azurite with the tests' container; found in AZURITE_HOME or in .services, where .ci/run installs it."""
+    home = Path(os.environ.get("AZURITE_HOME", SERVICES))
+    program = home / "node_modules/azurite/dist/src/blob/main.js"
+    node = shutil.which("node")
+    if node is None or not program.exists():
+        pytest.skip("needs azurite: npm install --prefix .services azurite")
+    port = free_port()
+    flags = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--location", str(folder), "--skipApiVersionCheck"]
+    service = Service([node, str(program), *flags], port, folder / "azurite.log")
+    service.wait_ready()
+    make_container(port)
+    return service
+
+
+def make_container(port: int) -> None:
+    """Create the container of the tests on Azurite: one signed request (Shared Key, 2021-08-06)."""
+    date, version = formatdate(usegmt=True), "2021-08-06"
+    resource = f"/{AZURE_ACCOUNT}/{AZURE_ACCOUNT}/{BUCKET}\nrestype:container"
+    signed = "PUT" + "\n" * 12 + f"x-ms-date:{date}\nx-ms-version:{version}\n{resource}"
+    digest = hmac.new(base64.b64decode(AZURE_KEY), signed.encode(), hashlib.sha256).digest()
+    request = urllib.request.Request(
+        f"http://127.0.0.1:{port}/{AZURE_ACCOUNT}/{BUCKET}?restype=container",
+        method="PUT",
+        headers={
+            "x-ms-date": date,
+            "x-ms-version": version,
+            "Authorization": f"SharedKey {AZURE_ACCOUNT}:{base64.b64encode(digest).decode()}",
+        },
+    )
+    urllib.request.urlopen(request, timeout=10).close()
+
+
+def start_minio(folder: Path) -> Service:
+    """MinIO with its data in `folder` and the tests' bucket; on PATH or in .services, where tools/cluster_services.sh
+    installs it."""
+    program = shutil.which("minio", path=f"{os.environ.get('PATH', '')}:{SERVICES / 'minio/bin'}")
+    if program is None:
+        pytest.skip("needs minio: run tools/cluster_services.sh where micromamba is at hand")
+    port = free_port()
+    command = [program, "server", "--quiet", "--address", f"127.0.0.1:{port}", str(folder / "minio")]
+    keys = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_BROWSER": "off"}
+    service = Service(command, port, folder / "minio.log", {**keys, "MINIO_UPDATE": "off"})
+    service.wait_ready()
+    make_bucket(port)
+    return service
+
+
+class Radosgw(Service):
+    """Ceph's S3 gateway on a one-node cluster in memory (tools/one_node_radosgw.sh)."""
+
+    def __init__(self, folder: Path) -> None:
+        if shutil.which("radosgw") is None or shutil.which("ceph-mon") is None:
+            pytest.skip("needs radosgw: apt-get install ceph-mon ceph-osd ceph-mgr radosgw ceph-common")
+        self._folder = folder
+        script = Path(__file__).resolve().parents[2] / "tools/one_node_radosgw.sh"
+        port, monitor = free_port(), free_port()
+        super().__init__([str(script), str(folder), str(port), str(monitor)], port, folder / "radosgw.log")
+        try:
+            self.process.wait(120)
+            make_bucket(port)
+        except BaseException:
+            self.kill()
+            raise
+
+    def _pid(self) -> int:
+        return int((self._folder / "rgw.pid").read_text())
+
+    def pause(self) -> None:
+        os.kill(self._pid(), signal.SIGSTOP)
+
+    def resume(self) -> None:
+        os.kill(self._pid(), signal.SIGCONT)
+
+    def kill(self) -> None:
+        """End the whole one-node cluster."""
+        for file in self._folder.glob("*.pid"):
+            try:
+                os.kill(int(file.read_text()), signal.SIGCONT)
+                os.kill(int(file.read_text()), signal.SIGKILL)
+            except ProcessLookupError:
+                continue
+
+
+# --- message brokers ------------------------------------------------------------------------------------------------
+class Broker(Service):
+    """A message broker on `address`, as `kafka.sh` or `pulsar.sh` of tools/brokers runs it. It is not waited for, as
+    several may need one another to start."""
+
+    PORTS_EACH = 3
+
+    def __init__(self, script: str, folder: Path, port: int, address: str = "127.0.0.1", **environment: str) -> None:
+        if shutil.which("java") is None or shutil.which("mvn") is None:
+            pytest.skip("needs Java 17 and Maven: apt-get install default-jre-headless maven")
+        command = [str(Path(__file__).resolve().parents[2] / "tools/brokers" / script), str(folder), str(port)]
+        self.said = ""
+        """Where it is, as the tests of the log are told."""
+        super().__init__(command, port, folder.with_suffix(".log"), {"ADDRESS": address, **environment})
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        with self._log.open("ab") as log:
+            return subprocess.Popen(
+                self._command, stdout=subprocess.PIPE, stderr=log, env=self._environment, start_new_session=True
+            )
+
+    def wait_ready(self) -> None:
+        """Until it serves."""
+        assert self.process.stdout is not None
+        self.said = self.process.stdout.readline().decode().strip()
+        assert self.said, self._log.read_text(errors="replace")[-2000:]
+
+    # The script and what it runs are a process group of their own.
+    def pause(self) -> None:
+        os.killpg(self.process.pid, signal.SIGSTOP)
+
+    def resume(self) -> None:
+        os.killpg(self.process.pid, signal.SIGCONT)
+
+    def kill(self) -> None:
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()

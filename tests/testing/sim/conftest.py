@@ -1,0 +1,3 @@
+"""Mutants of `tests/nodes` are used here, too."""
+
+from __future__ import annotations

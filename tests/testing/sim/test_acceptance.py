@@ -1,0 +1,59 @@
+"""A cluster whose log is on a hostile broker notices when its owners or readers go by less than the acceptance rule."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from elanus.testing.sim.faults import Fault
+from elanus.testing.sim.plan import BROKER_EVERY, BROKER_KINDS, LASTS_S, Plan, plan_cluster
+from elanus.testing.sim.run import play
+from tests.support.broken_acceptance import any_number, any_open, any_term, belief, rule
+
+SWITCHED_OFF: dict[str, Callable[[], AbstractContextManager[None]]] = {
+    "an-open-of-any-term-counts": lambda: rule(any_open),
+    "data-of-any-term-count": lambda: rule(any_term),
+    "data-of-any-number-count": lambda: rule(any_number),
+    "the-broker-is-believed": belief,
+}
+SEEDS = 8
+
+
+def with_copies(seed: int) -> Plan:
+    """The plan of the seed, and messages that are sent twice all the time."""
+    plan = plan_cluster(seed)
+    assert plan.log_on_broker
+    copies = [Fault("broker_copies", host, 0.0, LASTS_S, 0.3) for host in BROKER_KINDS]
+    return msgspec.structs.replace(plan, faults=(*copies, *plan.faults))
+
+
+def found(name: str) -> str:
+    """What the first seed that notices says, or nothing."""
+    for number in range(1, SEEDS + 1):
+        with SWITCHED_OFF[name]():
+            outcome = play(with_copies(number * BROKER_EVERY))
+        if outcome.failure:
+            return outcome.failure
+    return ""
+
+
+@pytest.mark.drill
+@pytest.mark.parametrize("name", SWITCHED_OFF)
+def test_a_part_of_the_rule_switched_off_is_found(name: str) -> None:
+    said = found(name)
+    assert said, f"{name} was not found in {SEEDS} seeds"
+    print(f"\n{name}: {said[:140]}")
+
+
+@pytest.mark.slow
+def test_the_rule_itself_holds() -> None:
+    assert not play(with_copies(BROKER_EVERY)).failure
+
+
+def test_the_manual_names_what_is_switched_off() -> None:
+    page = (Path(__file__).parents[3] / "docs/durability.md").read_text()
+    assert [name for name in SWITCHED_OFF if f"`{name}`" not in page] == []

@@ -1,0 +1,146 @@
+"""Definitions of every kind, while the metadata is lost at any moment and made again."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from elanus.app.admin.catalog_replay import Draft
+from elanus.app.admin.rebuild import rebuild_meta
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.store import MetaStore, Transaction
+from elanus.model.requests import CollectionRequest
+from elanus.model.snapshots import CreateSnapshotRequest
+from elanus.model.wal_records import Definition
+from elanus.nodes.coordinator.metadata import ddl
+from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.protocols.transport import NotOfferedError
+from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.node import StreamingNode
+from elanus.objects.store import ObjectStore
+from elanus.testing.client import Client, row
+from elanus.testing.harness.ddl_workload import Definer
+from elanus.testing.sim.run import MakeShape
+from elanus.testing.sim.scenario import VirtualCluster, simulate
+from elanus.wal.object_store.log import ObjectLog
+
+LOSSES = 2
+ACTS_S_MAX = 3.0
+SNAPSHOT_S = 3.0
+FAULTS = ("meta_full", "meta_full", "meta_full", "meta_lost", "crash")
+COORDINATORS = ("coordinator-1", "coordinator-2")
+
+
+async def rebuild(doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
+    made = await rebuild_meta(doors, meta, objects, ObjectLog(doors, objects), lambda _: None)
+    assert not made.lost, made.lost
+
+
+async def lose_and_rebuild(cluster: VirtualCluster) -> None:
+    await cluster.stop()
+    cluster.lose_metadata()
+    assert await cluster.operate(rebuild)
+    await cluster.start()
+
+
+def play(seed: int, make: MakeShape | None = None) -> None:
+    chance = random.Random(seed)
+
+    async def define(definer: Definer) -> None:
+        while True:
+            await definer.act()
+
+    async def trouble(cluster: VirtualCluster) -> None:
+        while True:
+            await cluster.sleep(chance.uniform(0.1, 1.0))
+            cluster.inject(chance.choice(FAULTS), chance.choice(COORDINATORS), chance.uniform(0.1, 0.5))
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        definer = Definer(cluster, chance)
+        for _ in range(LOSSES):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(chance.uniform(0.1, ACTS_S_MAX)):
+                    await asyncio.gather(define(definer), trouble(cluster))
+            await lose_and_rebuild(cluster)
+            await definer.check()
+
+    simulate(scenario, seed=seed, make=make)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_no_definition_is_lost_with_the_metadata(seed: int) -> None:
+    play(seed)
+
+
+@pytest.mark.slow
+def test_a_snapshot_of_a_collection_is_not_lost_with_the_metadata() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client = Client(cluster)
+        await client.create()
+        await client.upsert([row(1, 10)])
+        await cluster.proxy.create_snapshot(CreateSnapshotRequest(collection=client.name, name="kept"))
+        await lose_and_rebuild(cluster)
+        (found,) = await cluster.proxy.list_snapshots(CollectionRequest(collection=client.name))
+        assert found.name == "kept"
+
+    simulate(scenario)
+
+
+@pytest.mark.slow
+def test_streaming_nodes_of_an_older_release_hold_up_no_definition(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The metadata store has them, and the next snapshot."""
+
+    async def refuse(*_: Any, **__: Any) -> None:
+        raise NotOfferedError("does not offer this call")
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        definer = Definer(cluster, random.Random(0))
+        for _ in range(50):
+            await definer.act()
+        await definer.check()
+        await cluster.sleep(SNAPSHOT_S)
+
+    monkeypatch.setattr(StreamingNode, "log_definition", refuse)
+    simulate(scenario)
+
+
+async def committed_alone(self: Any, transaction: Transaction, vchannel: str = "") -> Transaction:
+    """As if the metadata store were enough."""
+    return transaction
+
+
+def all_of_them(self: Any, since: int, newest: int) -> list[Definition]:
+    """Takes what was refused, too."""
+    return [one for number, one in sorted(self._definitions.items()) if number > since]
+
+
+SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
+    "definition-committed-and-not-logged": (2, DefinitionLog, "logged", committed_alone),
+    "definition-truncated-before-its-snapshot": (2, Channel, "definitions_after", lambda self, saved: self.applied),
+    "definition-that-was-refused": (16, Draft, "_committed", all_of_them),
+    "definition-that-some-shards-heard-of": (2, ddl, "encode", lambda intent: b""),
+}
+"""Rules, after about how many seeds it shows that one is off, and what is put in place of what."""
+SEEDS_MAX = 60
+"""Whatever else changes makes other runs of the same seeds."""
+
+
+@pytest.mark.parametrize(
+    "rule", [pytest.param(rule, marks=[pytest.mark.drill] if one[0] > 2 else []) for rule, one in SWITCHED_OFF.items()]
+)
+@pytest.mark.slow
+def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    _, place, name, instead = SWITCHED_OFF[rule]
+    monkeypatch.setattr(place, name, instead)
+    for seed in range(SEEDS_MAX):
+        try:
+            play(seed)
+        except AssertionError as error:
+            print(f"seed {seed}: {error}")
+            return
+    raise AssertionError(f"not found in {SEEDS_MAX} seeds")

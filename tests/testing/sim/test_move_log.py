@@ -1,0 +1,140 @@
+"""The log of a simulated cluster goes from the objects to a hostile broker and back, by a command that is killed
+anywhere."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import pytest
+
+from elanus.app.admin.move_log import LogPlace, move_channels
+from elanus.app.admin.store_migration import TransferError
+from elanus.app.server.cluster_id import MovedError, settle_log
+from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.store import MetaStore
+from elanus.objects.store import ObjectStore
+from elanus.testing.client import Client, row
+from elanus.testing.sim.scenario import VirtualCluster, simulate
+from elanus.wal.object_store.log import ObjectLog
+
+OBJECTS, BROKER = "store://", "kafka://broker/prefix"
+CALLBACKS_MAX = 600
+"""So many the command lives at most; it takes some more."""
+
+
+class Mover:
+    """Moves the log of a cluster to where it is not."""
+
+    def __init__(self, cluster: VirtualCluster) -> None:
+        self._cluster = cluster
+        self.said: list[str] = []
+
+    async def __call__(self, doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
+        """As a command."""
+        shape = self._cluster.shape
+        places = {
+            False: LogPlace(OBJECTS, ObjectLog(doors, objects)),
+            True: LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], doors)),
+        }
+        on_broker = shape.log_on_broker
+        await move_channels(doors, meta, objects, (places[on_broker], places[not on_broker]), self.said.append)
+
+
+async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: int) -> bool:
+    """Whether it does, and is neither killed nor told that the broker does not answer."""
+    try:
+        return await cluster.operate(mover, dies_after=dies_after)
+    except (StorageError, OutcomeUnknownError):
+        return False
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_a_log_moves_whenever_the_command_is_killed(seed: int) -> None:
+    chance = random.Random(seed)
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        client, expected = Client(cluster), dict[int, int]()
+        await client.create(shard_count=3)
+        trouble = cluster.shape.broker.trouble(cluster.shape.hosts["streaming-1"])
+        for value in range(4):
+            for start in range(0, 60, 10):
+                some = [row(chance.randrange(60), value) for _ in range(5)]
+                await client.upsert(list({one["id"]: one for one in some}.values()))
+                expected |= {one["id"]: value for one in some}
+                if start == 20 and chance.random() < 0.7:
+                    await client.flush()
+            await cluster.stop()
+            mover = Mover(cluster)
+            trouble.copies = 0.3
+            while not await comes_to_its_end(cluster, mover, chance.randint(1, CALLBACKS_MAX)):
+                trouble.losses = 0.05 if chance.random() < 0.3 else 0.0
+            trouble.copies = trouble.losses = 0.0
+            cluster.shape.log_on_broker = not cluster.shape.log_on_broker
+            await cluster.start()
+            assert await client.values() == expected
+            cluster.shape.log_history.forget_moved()
+
+    simulate(scenario, seed=seed)
+
+
+@pytest.mark.slow
+def test_what_was_left_behind_is_not_served() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client = Client(cluster)
+        await client.create()
+        await client.upsert([row(1, 1)])
+        with pytest.raises(TransferError, match="is running"):
+            await cluster.operate(Mover(cluster))
+        await cluster.stop()
+        assert await cluster.operate(Mover(cluster))
+        await cluster.start()  # on the objects, where the log was
+        with pytest.raises(ElanusError):
+            await client.upsert([row(1, 2)])
+        await cluster.stop()
+        cluster.shape.log_on_broker = True
+        await cluster.start()
+        assert await client.values() == {1: 1}
+        cluster.shape.log_history.forget_moved()
+
+    simulate(scenario)
+
+
+class Interrupted(Exception):
+    """The operator has changed their mind."""
+
+
+@pytest.mark.slow
+def test_a_move_that_was_begun_can_be_taken_back() -> None:
+    async def scenario(cluster: VirtualCluster) -> None:
+        client, shape = Client(cluster), cluster.shape
+        await client.create(shard_count=4)
+        await client.upsert([row(number, 1) for number in range(40)])
+        await cluster.stop()
+
+        async def move(doors: Doors, meta: MetaStore, objects: ObjectStore, *, back: bool) -> None:
+            def say(_: str) -> None:
+                if not back:
+                    raise Interrupted
+
+            places = (
+                LogPlace(OBJECTS, ObjectLog(doors, objects)),
+                LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], doors)),
+            )
+            await move_channels(doors, meta, objects, places[::-1] if back else places, say)
+
+        async def start(_: Doors, meta: MetaStore, __: ObjectStore) -> None:
+            await settle_log(meta, OBJECTS)
+
+        with pytest.raises(Interrupted):
+            await cluster.operate(partial(move, back=False))
+        with pytest.raises(MovedError, match="partly on kafka://broker/prefix and store://"):
+            await cluster.operate(start)
+        assert await cluster.operate(partial(move, back=True)) and await cluster.operate(start)
+        await cluster.start()
+        assert await client.values() == dict.fromkeys(range(40), 1)
+        shape.log_history.forget_moved()
+
+    simulate(scenario)

@@ -1,0 +1,101 @@
+"""A standalone server with mirrors under the simulator: what one of them answers, and runs drawn from seeds."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+import pytest
+
+from elanus.base.errors import ElanusError
+from elanus.model.requests import Consistency
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.protocols.contracts import Frontend
+from elanus.testing.client import STRONG, Client, row
+from elanus.testing.conformance.cases import raises
+from elanus.testing.sim.plan import Plan, plan_of
+from elanus.testing.sim.run import ClientSite, Run, play, play_steps
+from elanus.wal.local import writer
+
+BOUNDED = Consistency(level=ConsistencyLevel.BOUNDED)
+EVENTUALLY = Consistency(level=ConsistencyLevel.EVENTUALLY)
+
+
+@dataclass
+class At:
+    """For `Client`: one process and no other."""
+
+    proxy: Frontend
+    sleep: Callable[[float], Awaitable[None]]
+
+
+def play_on_three(scenario: Callable[[Run, Client, Client, Client], Awaitable[None]]) -> None:
+    """A client at the owner, and one at each of two mirrors."""
+
+    async def steps(run: Run) -> None:
+        run.shape.start()
+        site = ClientSite(run, "client")
+
+        async def main() -> None:
+            owner, *mirrors = [Client(At(proxy, site.sleep)) for proxy in site.proxies()]
+            for client in (owner, *mirrors):
+                while True:
+                    try:
+                        await client.proxy.list_databases()
+                        break
+                    except ElanusError:
+                        await site.sleep(0.1)
+            await scenario(run, owner, *mirrors)
+
+        await run.until([site.life.start(main(), "scenario")])
+
+    outcome = play_steps(Plan(seed=1, shape="mirrored", mirrors=2), steps)
+    assert not outcome.failure, outcome.failure
+
+
+async def answers_by_itself(run: Run, owner: Client, mirror: Client, other: Client) -> None:
+    """Sealed and growing rows are there, when nobody else can be asked; but nothing is promised then."""
+    await owner.create()
+    await owner.insert([row(1), row(2)])
+    await owner.flush()
+    await mirror.insert([row(3)])
+    assert await mirror.ids(consistency=EVENTUALLY) == [1, 2, 3], "whoever writes at a mirror reads it there"
+    await other.delete_ids([1])
+    assert await mirror.ids(consistency=STRONG) == [2, 3]
+    run.network.cuts["mirror-1", "server"] = run.network.cuts["server", "mirror-1"] = "partition"
+    assert await mirror.ids(consistency=BOUNDED) == [2, 3]
+    await raises(ElanusError, mirror.ids(consistency=STRONG))
+
+
+async def serves_what_is_loaded_and_nothing_else(run: Run, owner: Client, mirror: Client, other: Client) -> None:
+    """Whichever process is asked, and at once."""
+    await mirror.create()
+    await mirror.create_partition("p")
+    await owner.insert([row(1)])
+    await owner.insert([row(2)], partition="p")
+    await other.release()
+    await raises(ElanusError, mirror.ids())
+    await owner.load("p")
+    for client in (other, mirror, owner):
+        assert await client.ids() == [2]
+    await mirror.load("_default")
+    for client in (other, owner, mirror):
+        assert await client.ids(consistency=BOUNDED) == [1, 2]
+    await owner.drop()
+    for client in (other, mirror, owner):
+        await raises(ElanusError, client.ids())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", [answers_by_itself, serves_what_is_loaded_and_nothing_else])
+def test_a_mirror(scenario: Callable[[Run, Client, Client, Client], Awaitable[None]]) -> None:
+    play_on_three(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3, 7))
+def test_nothing_is_lost(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(writer, "APART_BYTES_MIN", 0 if seed % 2 else 1 << 20)  # what mirrors read in the owner's log
+    outcome = play(plan_of(seed, "mirrored"))
+    assert not outcome.failure, outcome.failure
+    assert outcome.score.acknowledged["query"] > 5

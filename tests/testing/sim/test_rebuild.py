@@ -1,0 +1,52 @@
+"""A simulated cluster loses its metadata, and has it made again by a command that is killed anywhere."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from elanus.app.admin.rebuild import rebuild_meta
+from elanus.base.runtime.interfaces import Doors
+from elanus.meta.store import MetaStore
+from elanus.objects.store import ObjectStore
+from elanus.testing.client import Client, row
+from elanus.testing.sim.scenario import VirtualCluster, simulate
+from elanus.wal.object_store.log import ObjectLog
+
+SNAPSHOT_S = 2.0
+CALLBACKS_MAX = 600
+"""So many the command lives at most; it takes some more."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("on_broker", [False, True], ids=["objects", "broker"])
+@pytest.mark.parametrize("seed", range(3))
+def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:
+    chance = random.Random(seed)
+
+    async def scenario(cluster: VirtualCluster) -> None:
+        shape = cluster.shape
+
+        async def command(doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
+            log = shape.broker.log(shape.hosts["streaming-1"], doors) if on_broker else ObjectLog(doors, objects)
+            await rebuild_meta(doors, meta, objects, log, lambda _: None)
+
+        client, expected = Client(cluster), dict[int, int]()
+        await client.create(shard_count=2)
+        await cluster.sleep(SNAPSHOT_S)
+        for value in range(3):
+            for _ in range(6):
+                some = dict.fromkeys((chance.randrange(60) for _ in range(5)), value)
+                await client.upsert([row(*one) for one in some.items()])
+                expected |= some
+                if chance.random() < 0.3:
+                    await client.flush()
+            await cluster.stop()
+            cluster.lose_metadata()
+            while not await cluster.operate(command, dies_after=chance.randint(1, CALLBACKS_MAX)):
+                continue
+            await cluster.start()
+            assert await client.values() == expected
+
+    simulate(scenario, seed=seed, log_on_broker=on_broker)

@@ -1,0 +1,51 @@
+"""Which requests of web pages are answered."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from elanus.base.runtime.system import real_doors
+from elanus.http.application import HttpRequest, Peer
+from elanus.wire.rest.dispatch import RestFront
+from elanus.wire.rest.origin_check import refusal
+
+HERE, THERE = Peer("127.0.0.1:5000"), Peer("192.0.2.7:5000")
+
+
+@pytest.mark.parametrize(
+    ("host", "origin", "peer", "allowed", "passes"),
+    [
+        ("localhost:19530", "", HERE, (), True),
+        ("[::1]:19530", "", Peer("::1:5000"), (), True),
+        ("127.0.0.1:19530", "http://127.0.0.1:19530", HERE, (), True),
+        ("localhost:19530", "http://evil.example", HERE, (), False),
+        ("localhost:19530", "null", HERE, (), False),
+        ("evil.example:19530", "http://evil.example:19530", HERE, (), False),
+        ("evil.example", "", HERE, (), False),
+        ("db.example", "", HERE, ("db.example",), True),
+        ("db.example", "", THERE, (), True),
+        ("db.example", "https://db.example", THERE, (), True),
+        ("db.example", "https://evil.example", THERE, (), False),
+        ("db.example", "https://app.example", THERE, ("https://app.example",), True),
+        ("db.example", "https://app.example", THERE, ("*",), True),
+        ("127.0.0.1.evil.example", "", HERE, (), False),
+    ],
+)
+def test_who_may_ask(host: str, origin: str, peer: Peer, allowed: tuple[str, ...], passes: bool) -> None:
+    headers = {b"host": host.encode()} | ({b"origin": origin.encode()} if origin else {})
+    assert (refusal(headers, peer, frozenset(allowed)) == "") is passes
+
+
+def test_a_login_that_waits_for_its_turn_ends_with_the_requests_time() -> None:
+    async def main() -> int:
+        calls: Any = SimpleNamespace(identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print)
+        front = RestFront(real_doors(lambda name, error: None), calls, version="", allowed=frozenset())
+        headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))
+        request = HttpRequest("POST", "/v2/vectordb/collections/list", headers, b"{}", HERE)
+        return (await asyncio.wait_for(front.respond(request), 5)).status
+
+    assert asyncio.run(main()) == 408

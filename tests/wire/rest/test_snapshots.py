@@ -1,0 +1,79 @@
+"""Snapshots over REST: kept on the server, restored there, and taken to another place and back."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.wire.rest.rest_client import RestClient
+
+pytestmark = pytest.mark.slow
+FILMS = {"collectionName": "films"}
+FIRST = {**FILMS, "snapshotName": "first"}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def films(address: str) -> None:
+    """A collection of ten rows and a snapshot of it; then five rows go."""
+    rest = RestClient(address)
+    rest.data("collections/create", **FILMS, dimension=2)
+    rest.data("entities/insert", **FILMS, data=[{"id": key, "vector": [key, 1]} for key in range(10)])
+    rest.data("snapshots/create", **FIRST, description="ten films", compactionProtectionSeconds=60)
+    rest.data("entities/delete", **FILMS, filter="id < 5")
+
+
+def ended(rest: RestClient, path: str, job_id: int) -> dict[str, Any]:
+    """The job, once it is over."""
+    while (job := rest.data(path, jobId=str(job_id)))["state"].endswith("Executing"):
+        time.sleep(0.05)
+    return job  # type: ignore[no-any-return]
+
+
+def count(rest: RestClient, name: str) -> int:
+    asked = {"collectionName": name, "outputFields": ["count(*)"], "consistencyLevel": "Strong"}
+    return int(rest.data("entities/query", **asked)[0]["count(*)"])
+
+
+def test_a_snapshot_is_described_pinned_and_restored(rest: RestClient) -> None:
+    assert rest.data("snapshots/list", **FILMS) == ["first"]
+    told = rest.data("snapshots/describe", **FIRST)
+    assert (told["snapshotName"], told["description"], told["partitionNames"]) == ("first", "ten films", ["_default"])
+    pin_id = rest.data("snapshots/pin", **FIRST, ttlSeconds=60)["pinId"]
+    assert rest.ask("snapshots/drop", **FIRST)["code"] == 2601
+    rest.data("snapshots/unpin", pinId=pin_id)
+    names = {"sourceCollectionName": "films", "targetCollectionName": "old_films"}
+    job_id = rest.data("snapshots/restore", snapshotName="first", **names)["jobId"]
+    job = ended(rest, "jobs/snapshot/describe", job_id)
+    assert (job["state"], job["progress"], job["reason"]) == ("RestoreSnapshotCompleted", 100, "")
+    assert job in rest.data("jobs/snapshot/list")["records"]
+    assert (count(rest, "films"), count(rest, "old_films")) == (5, 10)
+
+
+@pytest.mark.parametrize("is_outside", [False, True])
+def test_a_snapshot_leaves_and_comes_back(rest: RestClient, shared: Path, is_outside: bool) -> None:
+    place = f"file://{shared}/films" if is_outside else "exports/films"
+    begun = rest.data("jobs/snapshot/export", **FIRST, targetS3Path=place)
+    job = ended(rest, "jobs/snapshot/export/describe", begun["jobId"])
+    assert (job["state"], job["progress"], job["reason"]) == ("ExportSnapshotCompleted", 100, "")
+    assert job["copiedFiles"] == job["totalFiles"] > 0 < job["totalBytes"]
+    assert job["snapshotMetadataURI"] == begun["snapshotMetadataURI"]
+    assert job["snapshotMetadataURI"].startswith(f"{place}/backup/")
+    target = f"back_{is_outside}"
+    wanted = {"targetCollectionName": target, "snapshotMetadataURI": job["snapshotMetadataURI"]}
+    job_id = rest.data("jobs/snapshot/restore_external", **wanted)["jobId"]
+    assert ended(rest, "jobs/snapshot/describe", job_id)["state"] == "RestoreSnapshotCompleted"
+    assert count(rest, target) == 10
+
+
+def test_what_is_refused(rest: RestClient, shared: Path) -> None:
+    for place in (f"file://{shared.parent}/data", f"file://{shared}/../data", f"file://{shared}s", "collection/1", "/"):
+        assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path=place)["code"] == 1100, place
+    assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path="exports", externalSpec="{}")["code"] == 10
+    for file in ("exports/backup/none.moment", "exports/none.json", "backup/none.moment", "cluster"):
+        wanted = {"targetCollectionName": "back", "snapshotMetadataURI": file}
+        assert rest.ask("jobs/snapshot/restore_external", **wanted)["code"] == 1100, file
+    for path in ("jobs/snapshot/describe", "jobs/snapshot/export/describe"):
+        assert rest.ask(path, jobId="7")["code"] == rest.ask(path, jobId="seven")["code"] == 1100

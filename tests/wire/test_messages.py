@@ -1,0 +1,59 @@
+"""The message catalogue comes from the installed pymilvus, without importing it and beside it."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pymilvus
+import pytest
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
+from pymilvus.grpc_gen import common_pb2, milvus_pb2, schema_pb2
+
+from elanus.wire.proto.messages import load_messages, messages
+from elanus.wire.proto.milvus3_messages import add_later
+
+
+def test_pymilvus_is_not_imported() -> None:
+    code = (
+        "import sys; from elanus.wire import http_server; from elanus.wire.proto.messages import messages; messages();"
+        "print([name for name in ('pymilvus', 'pandas') if name in sys.modules])"
+    )
+    told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    assert told.stdout.strip() == "[]"
+
+
+def test_classes_are_our_own_and_speak_the_same_bytes() -> None:
+    theirs = milvus_pb2.ShowCollectionsRequest(db_name="d", collection_names=["a", "b"])
+    ours = messages().ShowCollectionsRequest
+    assert ours is not milvus_pb2.ShowCollectionsRequest
+    assert ours.FromString(theirs.SerializeToString()).collection_names == ["a", "b"]
+    assert "NoSuchMessage" not in messages()
+
+
+def test_another_catalogue_can_stand_beside() -> None:
+    folder = str(Path(pymilvus.__file__).parent / "grpc_gen")
+    other = load_messages(folder)
+    assert other.Status is not messages().Status
+    assert set(other.methods) == set(messages().methods)
+
+
+@pytest.mark.parametrize("theirs", [common_pb2, schema_pb2, milvus_pb2], ids=["common", "schema", "milvus"])
+def test_what_an_older_protocol_is_given_is_what_the_newest_has(theirs: Any) -> None:
+    if "search_aggregation" not in milvus_pb2.SearchRequest.DESCRIPTOR.fields_by_name:
+        pytest.skip("the installed pymilvus lacks these fields")
+    given = FileDescriptorProto(package=theirs.DESCRIPTOR.package)
+    add_later(given)
+    assert given.message_type
+    for message in given.message_type:
+        known = theirs.DESCRIPTOR.message_types_by_name[message.name].fields_by_number
+        for field in message.field:
+            own = known[field.number]
+            kind = FieldDescriptorProto.TYPE_INT32 if own.type == FieldDescriptorProto.TYPE_ENUM else own.type
+            assert (field.name, field.type) == (own.name, kind)
+            assert (field.label == FieldDescriptorProto.LABEL_REPEATED) == own.is_repeated
+            assert field.type_name.removeprefix(".") == (own.message_type.full_name if own.message_type else "")
+            choice = message.oneof_decl[field.oneof_index].name if field.HasField("oneof_index") else ""
+            assert choice == (own.containing_oneof.name if own.containing_oneof else "").removeprefix(f"_{own.name}")

@@ -52,21 +52,21 @@ types: $(READY_DEV)
 	@$(PY) -m mypy
 
 check: lint types ## Format, lint, strict types, import order, fast tests: a minute or two
-	@$(PY) -m pytest $(WORKERS) -m "not slow and not drill"
+	@$(PY) -m pytest $(WORKERS) -m "not slow and not extended"
 
 test: $(READY_DEV) ## All tests that need neither root nor installed packages: six minutes on two cores
-	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not drill"
+	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
 
 properties: $(READY_DEV) ## Look for new examples that break a property; ordinary runs play the same ones each time
-	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not drill" $(ARGS)
+	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
 ci: lint types test-drills test-timed test-beside test-newest ## What `make test` leaves out: checks, drills, bare machine, wheel: half an hour
 
 test-drills: $(READY_DEV)
-	@CI=1 $(PY) -m pytest $(WORKERS) --durations=10 -m "drill and not alone and not timed" --ignore $(SEEDS)
+	@CI=1 $(PY) -m pytest $(WORKERS) --durations=10 -m "extended and not alone and not timed" --ignore $(SEEDS)
 
 test-timed: $(READY_DEV)
-	@CI=1 $(PY) -m pytest -m "drill and timed"
+	@CI=1 $(PY) -m pytest -m "extended and timed"
 
 # The simulator's seeds take what is left of the cores by tests that wait for most of their time.
 test-beside: $(READY_DEV)
@@ -77,7 +77,7 @@ test-waiting: $(READY_DEV)
 
 # What other tests beside it disturb.
 test-alone: $(READY_DEV)
-	@CI=1 $(PY) -m pytest --durations=10 -m "drill and alone"
+	@CI=1 $(PY) -m pytest --durations=10 -m "extended and alone"
 
 test-seeds: $(READY_DEV)
 	@CI=1 $(PY) -m pytest $(SEEDS)
@@ -87,12 +87,12 @@ test-package: $(READY_DEV)
 	@sh tools/check_bare_root.sh & bare=$$!; $(PY) tools/check_wheel.py; wheel=$$?; wait $$bare && exit $$wheel
 
 test-newest: $(READY_NEWEST) ## Client-facing tests with the newest pymilvus, in the server, in the client and in both; part of `make ci`
-	@ELANUS_OTHER_CLIENT=$(NEWEST) $(PY) -m pytest $(WORKERS) -m "not drill" tests/clients
-	@ELANUS_OTHER_CLIENT=$(PY) $(NEWEST) -m pytest $(WORKERS) -m "not drill" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
+	@ELANUS_OTHER_CLIENT=$(NEWEST) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
+	@ELANUS_OTHER_CLIENT=$(PY) $(NEWEST) -m pytest $(WORKERS) -m "not extended" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
 
 test-cluster: $(READY_DEV) ## A real cluster on this machine, killed and cut in every way: under 25 minutes; part of `make ci` (LOG=kafka or LOG=pulsar: with its log there, which fails too)
 	@sh tools/cluster_services.sh
-	@CI=1 DRILL_LOG=$(LOG) $(PY) -m pytest -s tests/cluster$(if $(LOG),/test_faults.py)
+	@CI=1 TEST_LOG=$(LOG) $(PY) -m pytest -s tests/cluster$(if $(LOG),/test_faults.py)
 
 test-brokers: $(READY_DEV) ## The log, and a short drill of a cluster, on a real Kafka and a real Pulsar, started for it; needs Java 17 and Maven; part of `make ci`
 	@sh tools/cluster_services.sh

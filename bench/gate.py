@@ -46,8 +46,8 @@ async def main() -> None:
         await asyncio.to_thread(fill, f"http://{standalone.address}", vectors)
         proxy = standalone.roles.proxy
         hearing = asyncio.create_task(proxy.access.ask_for_ever(NODE_ID))
-        calls = Calls(proxy, standalone.doors, report=lambda error: None, observe=lambda *call: None)
-        gate = AccessGate(proxy, Logins(standalone.doors))
+        calls = Calls(proxy, standalone.runtime, report=lambda error: None, observe=lambda *call: None)
+        gate = AccessGate(proxy, Logins(standalone.runtime))
         caller = Caller(authorization=AS_ROOT[0][1], address="127.0.0.1:1")
         request = search_call(vectors[:1], 10).request
         spent_us: dict[bool, list[float]] = {False: [], True: []}

@@ -18,7 +18,7 @@ from multiprocessing.connection import Connection
 import numpy as np
 import uvloop
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.link.transport import Link, StreamTransport
 from elanus.model.columns import Batch, Column
 from elanus.nodes.protocols.codec import through_codec
@@ -29,7 +29,7 @@ LINK = Link("127.0.0.1:0", "bench")
 
 
 def _transport() -> StreamTransport:
-    return StreamTransport(LINK, real_doors(lambda *_: None), report=lambda _: None, observe=lambda *_: None)
+    return StreamTransport(LINK, real_runtime(lambda *_: None), report=lambda _: None, observe=lambda *_: None)
 
 
 def _serve(tell: Connection) -> None:

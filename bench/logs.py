@@ -23,8 +23,8 @@ from tests.support.services import BUCKET, Broker, Radosgw, free_port, s3_enviro
 
 from bench.object_log import confirmed, rate, timed
 from elanus.app.config.store_urls import open_log, open_objects
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN
 from elanus.objects.store import ObjectStore
 from elanus.wal.log import SharedLog
@@ -59,22 +59,22 @@ async def recover(log: SharedLog, count: int) -> None:
     assert len(found) == count, f"{len(found)} of {count} batches were found"
 
 
-async def measure(doors: Doors, url: str, objects: ObjectStore, options: argparse.Namespace) -> str:
+async def measure(runtime: Runtime, url: str, objects: ObjectStore, options: argparse.Namespace) -> str:
     """The line of a log."""
-    log = open_log(doors, url, objects)
+    log = open_log(runtime, url, objects)
     p50_ms, p99_ms = np.percentile(await acknowledgements_ms(log, options.batches), [50, 99])
     rows = await rows_a_second(log, options.seconds)
-    recovery_s = await timed(recover(open_log(doors, url, objects), options.batches))
+    recovery_s = await timed(recover(open_log(runtime, url, objects), options.batches))
     return f"| `{url.partition(':')[0]}://` | {p50_ms:.1f} ms | {p99_ms:.1f} ms | {rows:,.0f} | {recovery_s:.1f} s |"
 
 
 async def run(urls: Sequence[str], options: argparse.Namespace) -> None:
-    doors = real_doors(lambda name, error: print(f"{name}: {error!r}"))
-    objects = await open_objects(doors, options.store, os.environ)
+    runtime = real_runtime(lambda name, error: print(f"{name}: {error!r}"))
+    objects = await open_objects(runtime, options.store, os.environ)
     for url in urls:
-        print(await measure(doors, url, objects, options), flush=True)
-    await doors.stop_tasks()
-    doors.close()
+        print(await measure(runtime, url, objects, options), flush=True)
+    await runtime.stop_tasks()
+    runtime.close()
 
 
 @contextmanager

@@ -24,8 +24,8 @@ from pathlib import Path
 
 from bench.environment import ROOT
 from elanus.app.config.store_urls import open_objects
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore
@@ -43,9 +43,9 @@ async def confirmed() -> None:
     """Nobody else opens the log."""
 
 
-async def latency(doors: Doors, store: ObjectStore, count: int) -> tuple[float, float]:
+async def latency(runtime: Runtime, store: ObjectStore, count: int) -> tuple[float, float]:
     """Mean seconds of an acknowledgement and of a put, one after the other, with pauses."""
-    writer = await ObjectLog(doors, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+    writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
     acks, puts = [], []
     for number in range(count):
         data = os.urandom(RECORD_BYTES)
@@ -61,9 +61,9 @@ async def timed(work: Awaitable[object]) -> float:
     return time.perf_counter() - start_s
 
 
-async def bandwidth(doors: Doors, store: ObjectStore, seconds: float) -> tuple[float, dict[int, float]]:
+async def bandwidth(runtime: Runtime, store: ObjectStore, seconds: float) -> tuple[float, dict[int, float]]:
     """MB/s of appends of `LARGE_BYTES`, and of bare puts of full slots by how many are in flight. In turns."""
-    writer = await ObjectLog(doors, store).open("elanus-dml_1", 1, ORIGIN, confirmed)
+    writer = await ObjectLog(runtime, store).open("elanus-dml_1", 1, ORIGIN, confirmed)
     data, slot = os.urandom(LARGE_BYTES), os.urandom(SLOT_BYTES)
     numbers = iter(range(1 << 30))
 
@@ -106,10 +106,10 @@ async def forget(store: ObjectStore, prefix: str) -> None:
         await store.delete(key)
 
 
-async def recovery(doors: Doors, store: ObjectStore, slots: int) -> tuple[float, float]:
+async def recovery(runtime: Runtime, store: ObjectStore, slots: int) -> tuple[float, float]:
     """Seconds to open and replay so many slots, and of one get."""
     pchannel = "elanus-dml_2"
-    await ObjectLog(doors, store).open(pchannel, 1, ORIGIN, confirmed)
+    await ObjectLog(runtime, store).open(pchannel, 1, ORIGIN, confirmed)
 
     async def put(number: int) -> None:
         key = Key(1, number)
@@ -121,7 +121,7 @@ async def recovery(doors: Doors, store: ObjectStore, slots: int) -> tuple[float,
         await asyncio.gather(*(put(number) for number in range(start, min(slots, start + 64))))
     gets = [await timed(store.get(paths.log_slot(pchannel, 1, number))) for number in range(0, slots, slots // 100)]
     start_s = time.perf_counter()
-    log = ObjectLog(doors, store)
+    log = ObjectLog(runtime, store)
     await log.open(pchannel, 2, ORIGIN, confirmed)
     count = 0
     async for _ in log.read(pchannel, ORIGIN):
@@ -132,21 +132,21 @@ async def recovery(doors: Doors, store: ObjectStore, slots: int) -> tuple[float,
 
 
 async def run(url: str, options: argparse.Namespace) -> None:
-    doors = real_doors(lambda name, error: print(f"{name}: {error!r}"))
-    store = await open_objects(doors, url, os.environ)
-    ack_s, put_s = await latency(doors, store, options.count)
+    runtime = real_runtime(lambda name, error: print(f"{name}: {error!r}"))
+    store = await open_objects(runtime, url, os.environ)
+    ack_s, put_s = await latency(runtime, store, options.count)
     print(
         f"low load    ack {1e3 * ack_s:.2f} ms, put {1e3 * put_s:.2f} ms: {ack_s / put_s:.2f} puts (goal 1.5)",
         flush=True,
     )
-    log, bare = await bandwidth(doors, store, options.seconds)
+    log, bare = await bandwidth(runtime, store, options.seconds)
     best = max(bare.values())
     told = ", ".join(f"{parallel} in flight {found:.0f}" for parallel, found in bare.items())
     print(f"high load   log {log:.0f} MB/s, bare puts {told} MB/s: {100 * log / best:.0f} % (goal 70)", flush=True)
-    took_s, get_s = await recovery(doors, store, options.slots)
+    took_s, get_s = await recovery(runtime, store, options.slots)
     print(f"recovery    {options.slots} slots in {took_s:.1f} s; one after another {options.slots * get_s:.1f} s")
-    await doors.stop_tasks()
-    doors.close()
+    await runtime.stop_tasks()
+    runtime.close()
 
 
 def start_radosgw(folder: Path) -> str:

@@ -41,7 +41,7 @@ from elanus.model.requests import (
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import DataType
 from elanus.testing.client import STRONG, Client
-from elanus.testing.harness.standalone import Options, RealGround, World
+from elanus.testing.harness.standalone import Options, RealBackend, World
 from elanus.text.analyzer import make_analyzer
 
 K = 10
@@ -141,7 +141,7 @@ def first(reply: SearchReply, question_count: int) -> np.ndarray:
 
 async def answers(packages: pa.Table, questions: pa.Table, folder: str) -> dict[str, np.ndarray]:
     """The first hits by each way of searching."""
-    world = World(RealGround(folder), Options())
+    world = World(RealBackend(folder), Options())
     await world.start()
     await fill(world, packages)
     asked = {"words": np.array(questions["text"].to_pylist(), object), "meaning": vectors(questions)}

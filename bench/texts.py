@@ -65,13 +65,13 @@ async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], A
     from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
     from elanus.model.types import DataType
     from elanus.testing.client import STRONG, Client
-    from elanus.testing.harness.standalone import Options, RealGround, World
+    from elanus.testing.harness.standalone import Options, RealBackend, World
 
     key = FieldSchema(0, "id", DataType.INT64, is_primary=True)
     text = FieldSchema(0, "text", DataType.VARCHAR, type_params={"max_length": "9999", "enable_analyzer": "true"})
     terms = FieldSchema(0, "terms", DataType.SPARSE_FLOAT_VECTOR)
     counted = FunctionSchema(0, "count", 1, input_field_names=("text",), output_field_names=("terms",))
-    world = World(RealGround(folder), Options())
+    world = World(RealBackend(folder), Options())
     await world.start()
     client = Client(world)
     schema = CollectionSchema(name="c", fields=(key, text, terms), functions=(counted,))

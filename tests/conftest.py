@@ -18,7 +18,7 @@ from threadpoolctl import threadpool_limits
 from elanus.app import embedded
 from elanus.base.runtime.system import available_cores
 from elanus.index.scan.faiss_kernels import initialize_thread
-from tests.support.servers import DrillServer, start_helper
+from tests.support.servers import LocalServer, start_helper
 
 # The machines that run these tests are shared: a slow example is not a fault. Properties play the same examples in each
 # run; `make properties` looks for new ones, and a failure prints how to repeat it.
@@ -44,17 +44,17 @@ def pytest_xdist_auto_num_workers() -> int:
 
 
 @cache
-def has_drills(module: Path) -> bool:
+def has_extended_tests(module: Path) -> bool:
     """Told by its text, so that a module without them need not be loaded."""
-    return "mark.drill" in module.read_text(encoding="utf-8")
+    return "mark.extended" in module.read_text(encoding="utf-8")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Where only drills are asked for, look at no module that has none."""
     is_module = collection_path.name.startswith("test_") and collection_path.suffix == ".py"
     wanted = config.option.markexpr
-    only_drills = wanted.startswith("drill") and " or " not in wanted
-    return True if is_module and only_drills and not has_drills(collection_path) else None
+    only_extended = wanted.startswith("extended") and " or " not in wanted
+    return True if is_module and only_extended and not has_extended_tests(collection_path) else None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -63,7 +63,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     `apart`. Modules with a test that is `long` come first, so that no worker is left with one in the end, and others
     that are `apart` last, as they fill the gaps."""
     marks = {item: {mark.name for mark in item.iter_markers()} for item in items}
-    hidden = {item.path.name for item in items if "drill" in marks[item] and not has_drills(item.path)}
+    hidden = {item.path.name for item in items if "extended" in marks[item] and not has_extended_tests(item.path)}
     if hidden:
         raise pytest.UsageError(f"these have to mark their drills themselves: {', '.join(sorted(hidden))}")
     brokers = [(item, mark) for item in items if "broker" in marks[item] for mark in item.iter_markers("broker")]
@@ -97,7 +97,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """Let pymilvus look soon whether an index is there: it sleeps for half a second first, for each. Drills have time
     for that."""
     handler = sys.modules.get("pymilvus.client.grpc_handler")
-    if handler is not None and not any(item.get_closest_marker("drill") for item in session.items):
+    if handler is not None and not any(item.get_closest_marker("extended") for item in session.items):
         handler.time = hurried = ModuleType("time")  # type: ignore[attr-defined]
         vars(hurried).update({**vars(time), "sleep": lambda seconds: time.sleep(min(seconds, POLL_S_MAX))})
 
@@ -110,12 +110,12 @@ def no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def serve(tmp_path: Path) -> Iterator[Callable[..., DrillServer]]:
+def serve(tmp_path: Path) -> Iterator[Callable[..., LocalServer]]:
     """Starts servers, by default on a folder of the test's own; ends them after the test."""
-    started: list[DrillServer] = []
+    started: list[LocalServer] = []
 
-    def start(*flags: str, folder: Path | None = None) -> DrillServer:
-        started.append(DrillServer(folder or tmp_path / "data", *flags))
+    def start(*flags: str, folder: Path | None = None) -> LocalServer:
+        started.append(LocalServer(folder or tmp_path / "data", *flags))
         return started[-1].wait_ready()
 
     yield start

@@ -1,4 +1,4 @@
-"""Holds the house in order: import order, sizes, doors, names. A failure names file, line and rule."""
+"""Holds the house in order: import order, sizes, runtime, names. A failure names file, line and rule."""
 
 from __future__ import annotations
 
@@ -54,8 +54,8 @@ WRAPPERS = {
     "pandas": (),
 }
 
-# The doors: what reaches time, chance, identity, concurrency or the disk stands in base/, or here with its reason.
-DOORS = {
+# The runtime: what reaches time, chance, identity, concurrency or the disk stands in base/, or here with its reason.
+RUNTIME_MODULES = {
     "time",
     "random",
     "uuid",
@@ -71,7 +71,7 @@ DOORS = {
     "fcntl",
     "mmap",
 }
-DOOR_CALLS = {
+RUNTIME_CALLS = {
     "open",
     "asyncio.sleep",
     "asyncio.create_task",
@@ -95,10 +95,10 @@ DOOR_CALLS = {
     "numpy.random",
     "np.random",
 }
-DOOR_EXCEPTIONS = {
+RUNTIME_EXEMPT = {
     "exchange/": "works in the client's process, synchronously, on the user's own files",
     "app/": "the composition root lives at the process's border: signals, sockets, helper processes",
-    "testing/": "drives real processes and virtual doors",
+    "testing/": "drives real processes and virtual runtime",
 }
 
 # Modules that load an optional or heavy third-party library on first need; nobody imports our own code lazily.
@@ -300,15 +300,15 @@ def dotted(node: ast.expr) -> str:
 def test_doors_only_in_base() -> None:
     wrong = []
     for module in modules():
-        if module.path.startswith(("base/", *DOOR_EXCEPTIONS)):
+        if module.path.startswith(("base/", *RUNTIME_EXEMPT)):
             continue
         for line, name, _ in third_party_imports(module):
-            if name in DOORS or name.split(".")[0] in DOORS:
+            if name in RUNTIME_MODULES or name.split(".")[0] in RUNTIME_MODULES:
                 wrong.append(f"{module.path}:{line}: imports {name}; use a door of base/")
         for node in module.nodes:
             name = dotted(node.func) if isinstance(node, ast.Call) else ""
             seeded = name.endswith(".default_rng") and isinstance(node, ast.Call) and bool(node.args)
-            if name in DOOR_CALLS or (name.startswith(("np.random.", "numpy.random.")) and not seeded):
+            if name in RUNTIME_CALLS or (name.startswith(("np.random.", "numpy.random.")) and not seeded):
                 wrong.append(f"{module.path}:{node.lineno}: calls {name}; use a door of base/")
     faults(*wrong)
 

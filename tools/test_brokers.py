@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[1]
 BROKERS = {"ELANUS_KAFKA": "kafka.sh", "ELANUS_PULSAR": "pulsar.sh"}
 """What runs the broker that the variable names to the tests."""
 LOGS = ("kafka", "pulsar")
-DRILL = ("test_a_deposed_owner_writes_in_vain", "test_the_log_is_killed_amid_writes")
+CLUSTER_TESTS = ("test_a_deposed_owner_writes_in_vain", "test_the_log_is_killed_amid_writes")
 
 
 def run_tests(*arguments: str, **variables: str) -> int:
@@ -41,8 +41,8 @@ def test_the_log(*arguments: str) -> int:
 
 def test_clusters() -> int:
     """A short drill of a cluster on each kind of log; `make test-cluster LOG=kafka` is the whole."""
-    drill = [f"tests/cluster/test_faults.py::{name}" for name in DRILL]
-    return max(run_tests("-s", *drill, DRILL_LOG=log) for log in LOGS)
+    drill = [f"tests/cluster/test_faults.py::{name}" for name in CLUSTER_TESTS]
+    return max(run_tests("-s", *drill, TEST_LOG=log) for log in LOGS)
 
 
 if __name__ == "__main__":

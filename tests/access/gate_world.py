@@ -1,5 +1,5 @@
-"""Users with rights of every width, a request of every call, and two decisions: the gate's, and a twin's that reads the
-protocol's own options and the grants one by one."""
+"""Users with rights of every width, a request of every call, and two decisions: the gate's, and a reference's that
+reads the protocol's own options and the grants one by one."""
 
 from __future__ import annotations
 
@@ -81,12 +81,13 @@ POLICY: Final = policy()
 USERS: Final = [user.name for user in POLICY.users]
 
 
-# --- the twin -------------------------------------------------------------------------------------------------------
+# --- the reference
+# -------------------------------------------------------------------------------------------------------
 PROTOCOL: Final = milvus_pb2.DESCRIPTOR.services_by_name["MilvusService"].methods_by_name
 """The calls that the installed pymilvus knows. `make test-newest` runs this with the newest, which knows all."""
 
 
-def twin(name: str, user: str) -> bool:
+def reference(name: str, user: str) -> bool:
     """By the protocol's own options and the names in the message."""
     message = request_of(name)
     if name in LATER:

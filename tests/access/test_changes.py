@@ -104,7 +104,7 @@ def check_whole(policy: Policy) -> None:
 
 
 def somebody_lost(old: Policy, new: Policy) -> bool:
-    """A twin of `takes_away`, by what has become of the policy."""
+    """A reference of `takes_away`, by what has become of the policy."""
     users = {user.name: user for user in new.users}
     groups = {group.name: set(group.privileges) for group in new.groups}
     return (

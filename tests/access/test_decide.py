@@ -1,4 +1,4 @@
-"""`Rights` beside a twin that reads the grants one by one, as Milvus's rules word them."""
+"""`Rights` beside a reference that reads the grants one by one, as Milvus's rules word them."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.model.errors import RequestError
 from elanus.model.requests import CollectionReply, CollectionRequest
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -112,13 +112,13 @@ class Served:
     def __init__(self) -> None:
         self.observed: list[str] = []
         self.reports: list[BaseException] = []
-        doors = real_doors(lambda name, error: self.reports.append(error))
+        runtime = real_runtime(lambda name, error: self.reports.append(error))
         frontend: Any = Nothing()
         self.server = HttpServer(
-            frontend, doors, report=self.reports.append, observe=lambda name, *_: self.observed.append(name)
+            frontend, runtime, report=self.reports.append, observe=lambda name, *_: self.observed.append(name)
         )
-        self.server.control_access(AccessGate(Known(), Logins(doors)))
-        self.doors = doors
+        self.server.control_access(AccessGate(Known(), Logins(runtime)))
+        self.runtime = runtime
 
 
 @pytest.fixture(scope="module")
@@ -137,7 +137,7 @@ def served(loop: asyncio.AbstractEventLoop) -> Iterator[tuple[Served, int]]:
     made, port = loop.run_until_complete(start())
     yield made, port
     loop.run_until_complete(made.server.stop(0.0))
-    made.doors.close()
+    made.runtime.close()
     assert not made.reports
 
 

@@ -1,9 +1,9 @@
-"""The gate decides about every call by every kind of user as its twin does."""
+"""The gate decides about every call by every kind of user as its reference does."""
 
 from __future__ import annotations
 
 from elanus.wire.rpc_table import CALLS
-from tests.access.gate_world import LATER, PROTOCOL, USERS, decision, twin
+from tests.access.gate_world import LATER, PROTOCOL, USERS, decision, reference
 
 
 def test_the_gate_decides_as_its_twin() -> None:
@@ -12,6 +12,6 @@ def test_the_gate_decides_as_its_twin() -> None:
         for name in CALLS
         if name in PROTOCOL or name in LATER
         for user in USERS
-        if decision(name, user) != twin(name, user)
+        if decision(name, user) != reference(name, user)
     ]
     assert not different, "\n".join(different)

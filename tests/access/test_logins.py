@@ -50,8 +50,8 @@ class Checks:
 def logins() -> tuple[Logins, Checks]:
     checks = Checks()
     clock = SimpleNamespace(sleep=asyncio.sleep)
-    doors: Any = SimpleNamespace(compute=checks, clock=clock, random=SimpleNamespace(token=lambda: "0" * 16))
-    return Logins(doors), checks
+    runtime: Any = SimpleNamespace(compute=checks, clock=clock, random=SimpleNamespace(token=lambda: "0" * 16))
+    return Logins(runtime), checks
 
 
 def test_a_password_is_checked_once_for_as_long_as_it_is_the_users() -> None:
@@ -105,10 +105,10 @@ def test_a_flood_of_changed_passwords_holds_up_a_login_by_one_check() -> None:
     async def main() -> None:
         _, checks = logins()
         clock = SimpleNamespace(now_ms=lambda: 0, monotonic_s=lambda: 0.0)
-        doors: Any = SimpleNamespace(compute=checks, clock=clock)
+        runtime: Any = SimpleNamespace(compute=checks, clock=clock)
         policy = Policy(users=(User(name="ada", password_hash=FIRST_POLICY.users[0].password_hash),))
         coordinator: Any = SimpleNamespace(policy=partial(asyncio.sleep, 0, policy))
-        proxy = Proxy(doors, coordinator, {})
+        proxy = Proxy(runtime, coordinator, {})
         checks.open.clear()
         request = PasswordRequest(user="ada", old_password="guess-1", password="secret")
         flood = [asyncio.ensure_future(proxy.update_user(request)) for _ in range(5)]

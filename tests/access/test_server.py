@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.servers import DrillServer, StartRefusedError
+from tests.support.servers import LocalServer, StartRefusedError
 
 ROOT = "a-first-password"
 ADA = "adas-own-password"
 LATER = "adas-next-password"
 WRONG = "a-password-nobody-has"
 
-Serve = Callable[..., DrillServer]
+Serve = Callable[..., LocalServer]
 
 
 def told(address: str, path: str, user: str = "", **body: object) -> tuple[int, str]:

@@ -57,8 +57,8 @@ def short_lives(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     # Not below tmp_path, whose name is too long for a socket.
-    with tempfile.TemporaryDirectory(prefix="elanus-", dir="/tmp", ignore_cleanup_errors=True) as runtime:
-        monkeypatch.setenv("ELANUS_RUNTIME_DIR", runtime)
+    with tempfile.TemporaryDirectory(prefix="elanus-", dir="/tmp", ignore_cleanup_errors=True) as socket_dir:
+        monkeypatch.setenv("ELANUS_RUNTIME_DIR", socket_dir)
         path = tmp_path / "demo.db"
         yield path
         gc.collect()

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from pymilvus import DataType, MilvusClient
 
-from tests.support.servers import DrillServer, elanus
+from tests.support.servers import LocalServer, elanus
 
 STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}
@@ -66,7 +66,7 @@ def unpack(folder: Path) -> None:
 
 
 def write_today(folder: Path) -> None:
-    server = DrillServer(folder).wait_ready()
+    server = LocalServer(folder).wait_ready()
     try:
         fill(MilvusClient(server.uri))
     finally:
@@ -77,7 +77,7 @@ def restore(folder: Path) -> None:
     """A store into which the backup is brought."""
     place = folder.parent / "place"
     shutil.unpack_archive(STORED / "backup-1.tar.gz", place)
-    server = DrillServer(folder).wait_ready()
+    server = LocalServer(folder).wait_ready()
     try:
         restored = elanus("restore", str(place), "--to", server.uri)
         assert restored.returncode == 0, restored.stderr
@@ -85,11 +85,11 @@ def restore(folder: Path) -> None:
         server.kill()
 
 
-@pytest.mark.parametrize("write", [unpack, write_today, pytest.param(restore, marks=pytest.mark.drill)])
+@pytest.mark.parametrize("write", [unpack, write_today, pytest.param(restore, marks=pytest.mark.extended)])
 def test_a_store_opens_with_all_that_was_acknowledged(tmp_path: Path, write: Any) -> None:
     write(tmp_path / "store")
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
-    server = DrillServer(tmp_path / "store").wait_ready()
+    server = LocalServer(tmp_path / "store").wait_ready()
     try:
         client = MilvusClient(server.uri)
         found = client.query("all", filter="", limit=100, output_fields=["*", "free"], consistency_level="Strong")

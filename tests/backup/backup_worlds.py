@@ -5,7 +5,7 @@ from __future__ import annotations
 from elanus.app.admin.backup import Backup, back_up, backup_in
 from elanus.app.admin.restore import Name, Wanted, restore
 from elanus.base.errors import UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch_all
 from elanus.meta.records import MOMENTS, RESTORES, SHARDS, ShardPointer, decode
 from elanus.model.segment import Manifest
@@ -22,7 +22,7 @@ from elanus.testing.harness.standalone import World
 
 def server_of(world: World) -> Backups:
     process = world.process
-    return StoredFiles(process.doors, process.coordinator, process.objects)
+    return StoredFiles(process.runtime, process.coordinator, process.objects)
 
 
 def silent(text: str) -> None:
@@ -33,7 +33,7 @@ async def take(world: World, target: ObjectStore) -> Backup:
     """As the command does, which asks again what is refused for now."""
     while True:
         try:
-            return (await back_up(world.process.doors, server_of(world), target, silent)).backup
+            return (await back_up(world.process.runtime, server_of(world), target, silent)).backup
         except UnavailableError:
             await world.sleep(0.1)
 
@@ -48,16 +48,16 @@ async def bring_back(
 ) -> None:
     """Restore a backup, perhaps only these collections of the default database, by new names."""
     wanted: dict[Name, Name] = {("default", old): ("default", new) for old, new in (names or {}).items()}
-    doors: Doors = world.process.doors
+    runtime: Runtime = world.process.runtime
     server = server_of(world) if isinstance(world, World) else server_of_cluster(world)
-    await restore(doors, source, server, await backup_in(source, name), Wanted(wanted, access), silent)
+    await restore(runtime, source, server, await backup_in(source, name), Wanted(wanted, access), silent)
 
 
 def server_of_cluster(world: ClusterWorld) -> Backups:
     """Reaches whichever coordinator leads, as a proxy does."""
-    doors = world.process.doors
-    transport = world.network.transport(world.tasks, doors.random.token(), codec=True)
-    return StoredFiles(doors, active_coordinator(doors.clock, world.meta, transport), world.objects)
+    runtime = world.process.runtime
+    transport = world.network.transport(world.tasks, runtime.random.token(), codec=True)
+    return StoredFiles(runtime, active_coordinator(runtime.clock, world.meta, transport), world.objects)
 
 
 async def check_no_leftovers(world: World, kept_s: float = KEPT_S) -> None:
@@ -70,7 +70,7 @@ async def check_no_leftovers(world: World, kept_s: float = KEPT_S) -> None:
     for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):
             if file is not None:
-                manifest = decode(Manifest, await read_verified(process.doors, process.objects, file), file.key)
+                manifest = decode(Manifest, await read_verified(process.runtime, process.objects, file), file.key)
                 named |= {file.key, *(one.key for one in manifest.files)}
     assert set(await process.objects.list(paths.COLLECTIONS_PREFIX)) - named == set()
     assert await process.objects.list(paths.SPILL_PREFIX) == []

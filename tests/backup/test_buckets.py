@@ -16,11 +16,11 @@ from pymilvus import MilvusClient
 
 import elanus as embedded
 from elanus.app.cli import main
-from tests.support.servers import DrillServer, elanus
+from tests.support.servers import LocalServer, elanus
 from tests.support.services import BUCKET, s3_environment, start_minio
 
-pytestmark = pytest.mark.drill
-Serve = Callable[..., DrillServer]
+pytestmark = pytest.mark.extended
+Serve = Callable[..., LocalServer]
 JOB_S_MAX = 60.0
 
 

@@ -12,13 +12,13 @@ import pytest
 from pymilvus import MilvusClient
 
 import elanus as embedded
-from tests.support.servers import DrillServer, elanus
+from tests.support.servers import LocalServer, elanus
 from tests.support.services import free_port
 
-Serve = Callable[..., DrillServer]
+Serve = Callable[..., LocalServer]
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_a_store_goes_to_a_folder_and_comes_back_elsewhere(serve: Serve, tmp_path: Path) -> None:
     place, server = str(tmp_path / "backups"), serve()
     client = MilvusClient(server.uri)
@@ -44,10 +44,10 @@ def test_a_store_goes_to_a_folder_and_comes_back_elsewhere(serve: Serve, tmp_pat
     other.close()
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_commands_go_on_when_the_server_is_killed(tmp_path: Path) -> None:
     place, port = str(tmp_path / "backups"), free_port()
-    server = DrillServer(tmp_path / "store", "--port", str(port)).wait_ready()
+    server = LocalServer(tmp_path / "store", "--port", str(port)).wait_ready()
     client = MilvusClient(server.uri)
     client.create_collection("notes", dimension=256, metric_type="L2")
     for start in range(0, 20_000, 5000):
@@ -61,7 +61,7 @@ def test_commands_go_on_when_the_server_is_killed(tmp_path: Path) -> None:
             running = subprocess.Popen([sys.executable, "-m", "elanus", *words], stderr=subprocess.PIPE, text=True)
             time.sleep(1.0 + turn / 4)
             server.kill()
-            server = DrillServer(tmp_path / "store", "--port", str(port)).wait_ready()
+            server = LocalServer(tmp_path / "store", "--port", str(port)).wait_ready()
             _, said = running.communicate(timeout=120)
             assert running.returncode == 0, said
         client = MilvusClient(server.uri)

@@ -31,8 +31,8 @@ from tests.backup.backup_worlds import server_of
 def test_requests_that_are_none() -> None:
     async def scenario(world: World) -> None:
         process = world.process
-        calls = Calls(world.proxy, process.doors, report=unexpected, observe=lambda *_: None)
-        front = BackupFront(process.doors, calls, server_of(world), frozenset())
+        calls = Calls(world.proxy, process.runtime, report=unexpected, observe=lambda *_: None)
+        front = BackupFront(process.runtime, calls, server_of(world), frozenset())
 
         async def ask(name: str, argument: Any, method: str = "POST", **headers: str) -> HttpResponse:
             body = argument if isinstance(argument, bytes) else msgspec.msgpack.encode(argument)

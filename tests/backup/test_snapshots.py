@@ -148,10 +148,10 @@ def test_a_snapshot_leaves_the_store_as_a_backup_and_comes_back() -> None:
         assert (reply.state, reply.reason) == (SnapshotRestoreState.COMPLETED, "")
         assert await Client(world, "d").ids() == list(range(5, 20))
 
-        doors = world.process.doors
-        source = PosixObjectStore(doors, f"{world.ground.folder}/objects/exports/one")
+        runtime = world.process.runtime
+        source = PosixObjectStore(runtime, f"{world.backend.folder}/objects/exports/one")
         backup = await backup_in(source, "")
-        assert (await verify(doors, source, backup), backup.moment.access) == ([], None)
+        assert (await verify(runtime, source, backup), backup.moment.access) == ([], None)
         await bring_back(world, source, {"c": "e"})
         assert await Client(world, "e").ids() == list(range(5, 20))
 

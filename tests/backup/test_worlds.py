@@ -75,7 +75,7 @@ def test_a_backup_is_whole_whoever_deletes_old_ones_meanwhile() -> None:
         await client.create()
         await client.insert(rows(range(50)))
         backup = await take(world, target)
-        assert await verify(world.process.doors, target, backup) == []
+        assert await verify(world.process.runtime, target, backup) == []
 
     _play(scenario)
 
@@ -101,7 +101,7 @@ def test_whoever_deletes_old_backups_spares_one_that_comes_meanwhile() -> None:
         await client.insert(rows(range(50)))
         backup, target = await take(world, coming), Overtaken(coming)
         await keep_newest(target, 1)
-        assert await verify(world.process.doors, target, backup) == []
+        assert await verify(world.process.runtime, target, backup) == []
 
     _play(scenario)
 
@@ -109,7 +109,7 @@ def test_whoever_deletes_old_backups_spares_one_that_comes_meanwhile() -> None:
 WRITERS = 6
 TURNS = 6
 STEPS_MAX = 900
-SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.drill) for seed in range(2, 8))]
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 8))]
 
 
 # --- at any moment of a random history ------------------------------------------------------------------------------
@@ -194,7 +194,7 @@ def test_nothing_is_purged_that_a_moment_sees() -> None:
 async def _crash_during(world: World, steps: Coroutine[Any, Any, None], turn: int) -> bool:
     """Whether the steps had ended when the power went: never in the first turn, always in the last."""
     taking = asyncio.ensure_future(steps)
-    most = {0: 1, TURNS - 1: 10 * STEPS_MAX}.get(turn, world.process.doors.random.below(STEPS_MAX))
+    most = {0: 1, TURNS - 1: 10 * STEPS_MAX}.get(turn, world.process.runtime.random.below(STEPS_MAX))
     for _ in range(most):
         await asyncio.sleep(0)
     has_ended = taking.done()
@@ -255,7 +255,7 @@ def test_a_backup_that_is_killed_at_any_step_is_not_there_and_leaves_nothing_beh
         expected = await client.values()
         await take(world, target)
         for backup in await backups_in(target):
-            assert await verify(world.process.doors, target, backup) == []
+            assert await verify(world.process.runtime, target, backup) == []
         await bring_back(world, target, {"c": "d"})
         assert await Client(world, "d").values() == expected
         await check_no_leftovers(world)

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 import pytest
 
 from tests.bad_input.bad_world import World
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 
 @pytest.fixture(scope="session")
 def shared_world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
-    server = DrillServer(tmp_path_factory.mktemp("bad") / "store").wait_ready()
+    server = LocalServer(tmp_path_factory.mktemp("bad") / "store").wait_ready()
     world = World(server.uri)
     world.fill()
     yield world

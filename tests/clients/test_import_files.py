@@ -10,13 +10,13 @@ import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 ROWS = 3000
 
 
 @pytest.mark.slow
-def test_files_of_the_bulk_writer(serve: Callable[..., DrillServer], tmp_path: Path) -> None:
+def test_files_of_the_bulk_writer(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
     # Here: it takes a second to load.
     from pymilvus.bulk_writer import BulkFileType, LocalBulkWriter, bulk_import, get_import_progress
 

@@ -9,7 +9,7 @@ import pymilvus
 import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 if not hasattr(pymilvus, "FunctionChain"):
     pytest.skip("the installed pymilvus can't ask for these", allow_module_level=True)
@@ -26,7 +26,7 @@ def vectors() -> Any:
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    server = DrillServer(tmp_path_factory.mktemp("server")).wait_ready()
+    server = LocalServer(tmp_path_factory.mktemp("server")).wait_ready()
     made = MilvusClient(server.uri)
     schema = vectors()
     schema.add_field("price", DataType.INT64)

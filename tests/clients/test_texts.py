@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusClient, MilvusException, RRFRanker
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,7 @@ VECTORS = [[1.0, 0.0], [0.0, 1.0], [-1.0, 0.0], [0.0, -1.0]]
 
 @pytest.fixture(scope="module")
 def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    server = DrillServer(tmp_path_factory.mktemp("texts") / "data").wait_ready()
+    server = LocalServer(tmp_path_factory.mktemp("texts") / "data").wait_ready()
     yield server.uri
     server.kill()
 

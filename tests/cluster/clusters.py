@@ -231,9 +231,9 @@ def real_cluster(folder: Path, make_store: Callable[[Path], Service], bucket: st
 
 
 def start_store(folder: Path) -> Service:
-    """Radosgw, or what DRILL_STORE names: `minio` or `moto`."""
+    """Radosgw, or what TEST_STORE names: `minio` or `moto`."""
     stores = {"radosgw": Radosgw, "minio": start_minio, "moto": start_moto}
-    return stores[os.environ.get("DRILL_STORE", "radosgw")](folder)
+    return stores[os.environ.get("TEST_STORE", "radosgw")](folder)
 
 
 def wait_serving(uri: str) -> None:

@@ -1,4 +1,4 @@
-"""The log of a cluster under test: on its objects, or on the message brokers that DRILL_LOG names.
+"""The log of a cluster under test: on its objects, or on the message brokers that TEST_LOG names.
 
 `kafka` is three brokers, of which two must have a message before it counts; `pulsar` is one process.
 """
@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Broker as Topics
 from elanus.wal.mq.fencing import CUT, Kind, accept
@@ -72,18 +72,18 @@ class ClusterLog:
             broker.resume()
             time.sleep(REPLACED_S)
 
-    def connect(self, doors: Doors) -> Topics:
+    def connect(self, runtime: Runtime) -> Topics:
         """A client of the brokers."""
         if self.url.startswith("kafka:"):
-            return KafkaBroker(doors, KafkaLocation(servers=",".join(self.addresses), prefix="log"))
+            return KafkaBroker(runtime, KafkaLocation(servers=",".join(self.addresses), prefix="log"))
         properties = {"webServiceUrl": self.environment["PULSAR_WEB_SERVICE_URL"]}
-        return PulsarBroker(doors, pulsar_location(urlsplit(self.url), properties))
+        return PulsarBroker(runtime, pulsar_location(urlsplit(self.url), properties))
 
 
 @contextmanager
 def cluster_log(folder: Path, address: str) -> Iterator[ClusterLog]:
     """The log that is asked for; its brokers listen on `address`, and are ended afterwards."""
-    kind = os.environ.get("DRILL_LOG", "")
+    kind = os.environ.get("TEST_LOG", "")
     if not kind:
         yield ClusterLog()
         return
@@ -127,16 +127,16 @@ def see_late_write(log: ClusterLog, pchannels: Iterable[str], wake: Callable[[],
                 await reader.close()
 
     async def main() -> None:
-        doors = real_doors(lambda *failure: print("watching the log:", *failure))
-        broker = log.connect(doors)
+        runtime = real_runtime(lambda *failure: print("watching the log:", *failure))
+        broker = log.connect(runtime)
         for pchannel in pchannels:
-            doors.tasks.spawn(watch(broker, pchannel), name=f"watch {pchannel}")
+            runtime.tasks.spawn(watch(broker, pchannel), name=f"watch {pchannel}")
         await asyncio.sleep(1.0)
         assert not late.is_set(), "a write came late before anybody woke"
         wake()
         async with asyncio.timeout(SEEN_S_MAX):
             await late.wait()
-        await doors.stop_tasks()
-        doors.close()
+        await runtime.stop_tasks()
+        runtime.close()
 
     asyncio.run(main())

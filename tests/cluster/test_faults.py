@@ -25,16 +25,16 @@ from tests.cluster.logs import see_late_write
 from tests.cluster.workload import KINDS, Load
 from tests.support.services import BUCKET
 
-pytestmark = [pytest.mark.drill, pytest.mark.alone]
+pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
-SEED = int(os.environ.get("DRILL_SEED", "20261125"))
+SEED = int(os.environ.get("TEST_SEED", "20261125"))
 BEFORE_S = 1.5
 AFTER_S = 2.0
 WELL_S_MAX = 60.0
 OUTAGE_S = 3 * LEASE_S
 MOVED_S_MAX = 30.0
 LARGE_ROWS, LARGE_DIM = 1000, 768
-on_brokers = pytest.mark.broker("DRILL_LOG")
+on_brokers = pytest.mark.broker("TEST_LOG")
 
 Inject = Callable[[Cluster], None]
 

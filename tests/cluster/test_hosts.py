@@ -27,7 +27,7 @@ def reaches(hosts: Hosts, name: str, address: str) -> bool:
     return subprocess.run([*hosts.prefix(name), "python3", "-c", code], capture_output=True).returncode == 0
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_ways_are_cut_and_mended(hosts: Hosts) -> None:
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler)

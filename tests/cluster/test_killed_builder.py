@@ -20,7 +20,7 @@ from tests.cluster.clusters import FAULT_MARKS, LEASE_S, RoleProcess, wait_servi
 from tests.support.filled import create, fill, normal_vectors
 from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
 
-pytestmark = [pytest.mark.drill, pytest.mark.alone]
+pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
 ROWS, DIMENSION = 8_000, 64
 SLOW_TO_BUILD = {"index_type": "HNSW", "metric_type": "L2", "params": {"M": 48, "efConstruction": 400}}

@@ -93,7 +93,7 @@ class Reader:
         return answer.status, json.loads(answer.read()).get("data")
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_a_proxy_that_slept_through_a_revocation_refuses(guarded: Guarded) -> None:
     up = guarded.up
@@ -137,7 +137,7 @@ def process_of(up: Up, name: str) -> psutil.Process:
     return found
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_processes_of_one_port_are_killed_unnoticed(guarded: Guarded) -> None:
     with guarded.start_proxy(*guarded.flags, "--processes", "3", "--metrics-port", "0") as proxy:

@@ -29,7 +29,7 @@ def up(tmp_path: Path) -> Iterator[Up]:
     started.process.kill()
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_a_cluster_serves_survives_and_leaves(up: Up) -> None:
     client = MilvusClient(up.uri, timeout=30)
@@ -70,7 +70,7 @@ def test_a_cluster_serves_survives_and_leaves(up: Up) -> None:
     assert "Traceback" not in up.said(), up.said()
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere etcd outlives a supervisor that is killed")
 def test_the_processes_end_with_their_supervisor_and_start_with_the_next(up: Up, tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_the_processes_end_with_their_supervisor_and_start_with_the_next(up: Up,
         again.process.kill()
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_its_etcd_is_started_again_too(up: Up) -> None:
     client = MilvusClient(up.uri, timeout=30)
@@ -137,7 +137,7 @@ def test_an_etcd_that_loses_writes_is_not_started(tmp_path: Path, monkeypatch: p
     assert (tmp_path / "etcd.asked").read_text() == "--version\n"
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_a_cluster_waits_for_its_etcd(tmp_path: Path) -> None:
     etcd = start_etcd(tmp_path)
     etcd.pause()

@@ -20,7 +20,7 @@ from tests.cluster.clusters import RoleProcess, wait_serving
 from tests.cluster.hosts import lacking
 from tests.support.services import Service, start_etcd
 
-pytestmark = [pytest.mark.drill, pytest.mark.alone]
+pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
 ROLES = ("coordinator", "streaming", "query", "data", "proxy")
 

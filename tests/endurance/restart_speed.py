@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 from pymilvus import DataType, MilvusClient
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 ROWS, DIM, BATCH, SEARCHES, STARTS = 60_000, 384, 1000, 400, 3
 GIB = 1 << 30
@@ -47,7 +47,7 @@ def vectors(count: int) -> tuple[np.ndarray, np.ndarray]:
 
 def fill(folder: Path, kind: str, rows: np.ndarray) -> None:
     """Make the store and kill its server."""
-    server = DrillServer(folder, *FLAGS[kind], anew=True).wait_ready()
+    server = LocalServer(folder, *FLAGS[kind], anew=True).wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema(auto_id=False)
     schema.add_field("pk", DataType.INT64, is_primary=True)
@@ -75,7 +75,7 @@ def fill(folder: Path, kind: str, rows: np.ndarray) -> None:
 
 def measure(folder: Path, kind: str, queries: np.ndarray) -> dict[str, float]:
     """Start, search, kill."""
-    server = DrillServer(folder, *FLAGS[kind], anew=True).wait_ready()
+    server = LocalServer(folder, *FLAGS[kind], anew=True).wait_ready()
     told = time.monotonic()
     client: Any = MilvusClient(server.uri)
     took = []

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.servers import BUSY, DrillServer
+from tests.support.servers import BUSY, LocalServer
 
 CLIENTS = 5
 DIM, ROWS = 8, 700
@@ -24,7 +24,7 @@ STAYS = "stays"
 class Storm:
     """The clients."""
 
-    def __init__(self, server: DrillServer, seconds: float) -> None:
+    def __init__(self, server: LocalServer, seconds: float) -> None:
         self.server = server
         self.until = time.monotonic() + seconds
         self.rounds: Counter[int] = Counter()
@@ -62,7 +62,7 @@ class Storm:
 
 
 def play(folder: Path, seconds: float) -> None:
-    server = DrillServer(folder, *BUSY).wait_ready()
+    server = LocalServer(folder, *BUSY).wait_ready()
     try:
         client = MilvusClient(server.uri)
         client.create_collection(STAYS, dimension=DIM)
@@ -78,13 +78,13 @@ def play(folder: Path, seconds: float) -> None:
         assert not storm.faults, storm.faults
         assert server.is_alive and " task.failed" not in said and "call.failed" not in said, said[-2000:]
         assert server.stop() == 0
-        server = DrillServer(folder, *BUSY).wait_ready()
+        server = LocalServer(folder, *BUSY).wait_ready()
         wait_empty(server)
     finally:
         server.kill()
 
 
-def wait_empty(server: DrillServer) -> None:
+def wait_empty(server: LocalServer) -> None:
     """Nobody else is left in the catalog, and the collector takes their files."""
     client = MilvusClient(server.uri)
     assert client.list_collections() == [STAYS]
@@ -97,7 +97,7 @@ def wait_empty(server: DrillServer) -> None:
         time.sleep(0.2)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_come_and_go_for_long(tmp_path: Path) -> None:
     play(tmp_path / "store", 40.0)

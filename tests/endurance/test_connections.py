@@ -19,7 +19,7 @@ from pymilvus import MilvusClient
 
 from elanus.http import frames
 from elanus.http.frames import frame
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 IDLE, BUSY, SLOW = 10_000, 250, 250
 SPARE_DESCRIPTORS = 500
@@ -136,12 +136,12 @@ async def search(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
     assert b'"code":0' in await reader.readexactly(size)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.timed
 def test_a_crowd_disturbs_nobody(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     idle = allowed(IDLE, capsys)
     # A shell gives a thousand descriptors; the server has to ask for more.
-    server = DrillServer(tmp_path / "data", prefix=("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")).wait_ready()
+    server = LocalServer(tmp_path / "data", prefix=("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")).wait_ready()
     try:
         fill(server)
         told = asyncio.run(drill(server, idle))
@@ -165,7 +165,7 @@ def allowed(wanted: int, capsys: pytest.CaptureFixture[str]) -> int:
     return wanted
 
 
-def fill(server: DrillServer) -> None:
+def fill(server: LocalServer) -> None:
     client = MilvusClient(server.uri)
     client.create_collection("rows", 8, consistency_level="Strong")
     vectors = np.random.default_rng(1).random((1000, 8))
@@ -173,7 +173,7 @@ def fill(server: DrillServer) -> None:
     client.close()
 
 
-async def drill(server: DrillServer, idle: int) -> str:
+async def drill(server: LocalServer, idle: int) -> str:
     process = psutil.Process(server.process.pid)
     crowd = Crowd(int(server.address.rpartition(":")[2]), process)
     before = await crowd.measure()

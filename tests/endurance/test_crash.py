@@ -21,9 +21,9 @@ from pymilvus import MilvusClient
 
 from tests.endurance.housekeeper import Housekeeper
 from tests.endurance.writers import KINDS, Writer, create, total
-from tests.support.servers import BUSY, DrillServer
+from tests.support.servers import BUSY, LocalServer
 
-SEED = int(os.environ.get("DRILL_SEED", "20261123"))
+SEED = int(os.environ.get("TEST_SEED", "20261123"))
 WRITERS_PER_KIND = 2
 FILE_WAIT_S_MAX = 3.0
 
@@ -40,7 +40,7 @@ class Drill:
     moments: Counter[str] = field(default_factory=Counter)
     events: Counter[str] = field(default_factory=Counter)
     recovered_s: list[float] = field(default_factory=list)
-    servers: list[DrillServer] = field(default_factory=list)
+    servers: list[LocalServer] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.dice = random.Random(self.seed)
@@ -69,11 +69,11 @@ class Drill:
         assert server.stop() == 0, server.errors()
         self.start_and_check().kill()
 
-    def start(self) -> DrillServer:
-        self.servers.append(DrillServer(self.folder, *BUSY))
+    def start(self) -> LocalServer:
+        self.servers.append(LocalServer(self.folder, *BUSY))
         return self.servers[-1]
 
-    def round(self, server: DrillServer) -> None:
+    def round(self, server: LocalServer) -> None:
         stop = threading.Event()
         crew = [*self.writers, self.housekeeper]
         threads = [threading.Thread(target=one.run, args=(server.uri, stop)) for one in crew]
@@ -114,7 +114,7 @@ class Drill:
         time.sleep(self.dice.uniform(0.0, 0.5))  # nothing is loaded first: it opens the store at once
         server.kill()
 
-    def start_and_check(self) -> DrillServer:
+    def start_and_check(self) -> LocalServer:
         server = self.start().wait_ready()
         client = MilvusClient(server.uri)
         total(client, KINDS[0])
@@ -159,7 +159,7 @@ def test_killed_a_few_times(tmp_path: Path) -> None:
     play(tmp_path / "store", kills=3)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.long
 def test_killed_many_times(tmp_path: Path) -> None:
     play(tmp_path / "store", kills=20)

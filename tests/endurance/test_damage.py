@@ -24,7 +24,7 @@ import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient
 
-from tests.support.servers import DrillServer, StartRefusedError
+from tests.support.servers import LocalServer, StartRefusedError
 
 SEED = 20261123
 DIM = 8
@@ -49,7 +49,7 @@ class Store:
 
 def make(folder: Path) -> Store:
     """Sealed and indexed rows, a file of deletes, rows and deletes in the log only, a second collection, an alias."""
-    server = DrillServer(folder, *FLAGS).wait_ready()
+    server = LocalServer(folder, *FLAGS).wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema(auto_id=False)
     schema.add_field("pk", DataType.INT64, is_primary=True)
@@ -93,7 +93,7 @@ def ask(client: MilvusClient) -> Any:
 def outcome(folder: Path, store: Store, name: str) -> tuple[str, str]:
     """What a server makes of the folder in which that file is damaged: one of refused, stopped, error, right, wrong;
     and what it said."""
-    server = DrillServer(folder, *FLAGS)
+    server = LocalServer(folder, *FLAGS)
     try:
         try:
             server.wait_ready()
@@ -104,7 +104,7 @@ def outcome(folder: Path, store: Store, name: str) -> tuple[str, str]:
         server.kill()
 
 
-def settled(server: DrillServer, store: Store, name: str) -> tuple[str, str]:
+def settled(server: LocalServer, store: Store, name: str) -> tuple[str, str]:
     until = time.monotonic() + SETTLE_S_MAX
     last = ""
     client = None
@@ -239,7 +239,7 @@ def test_one_flip_in_each_kind_of_file(store: Store, tmp_path: Path) -> None:
     drill(store, cases, tmp_path / "copy")
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_file_in_several_ways(store: Store, tmp_path: Path, kind: str) -> None:
@@ -269,14 +269,14 @@ def test_the_store_itself_is_right(store: Store, tmp_path: Path) -> None:
 def test_a_second_server_is_refused_by_name(store: Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(store.folder, copy)
-    first = DrillServer(copy, *FLAGS).wait_ready()
+    first = LocalServer(copy, *FLAGS).wait_ready()
     try:
         with pytest.raises(StartRefusedError) as folder_taken:
-            DrillServer(copy, *FLAGS).wait_ready()
+            LocalServer(copy, *FLAGS).wait_ready()
         assert str(copy) in folder_taken.value.args[1] and str(first.process.pid) in folder_taken.value.args[1]
         port = first.address.rpartition(":")[2]
         with pytest.raises(StartRefusedError) as port_taken:
-            DrillServer(tmp_path / "other", "--port", port).wait_ready()
+            LocalServer(tmp_path / "other", "--port", port).wait_ready()
         assert port in port_taken.value.args[1]
         client = MilvusClient(first.uri)
         assert ask(client) == store.answers

@@ -20,7 +20,7 @@ import numpy as np
 import pytest
 from pymilvus import DataType, MilvusClient, MilvusException
 
-from tests.support.servers import DrillServer, StartRefusedError
+from tests.support.servers import LocalServer, StartRefusedError
 
 DISK_BYTES = 28 << 20
 WEIGHT_BYTES, SPARE_BYTES = 6 << 20, 6 << 20
@@ -69,8 +69,8 @@ class Play:
         self.server = self.start()
         self.client = MilvusClient(self.server.uri, timeout=30)
 
-    def start(self) -> DrillServer:
-        return DrillServer(self.disk / "store", *self.flags).wait_ready()
+    def start(self) -> LocalServer:
+        return LocalServer(self.disk / "store", *self.flags).wait_ready()
 
     def create(self) -> None:
         schema = self.client.create_schema(auto_id=False)
@@ -150,7 +150,7 @@ def ballast(disk: Path, name: str, size: int) -> Path:
     return path
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("free_bytes_min", [2 << 20, 0], ids=["with room kept", "into the wall"])
 def test_full_and_free_again(disk: Path, free_bytes_min: int) -> None:
     play = Play(disk, (*SMALL, "--set", f"storage.free_bytes_min={free_bytes_min}"))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_a_collection_larger_than_its_query_node_is_served() -> None:
     words = [sys.executable, "-m", "bench.hot_cold", "--brief"]
     done = subprocess.run(words, cwd=Path(__file__).parents[2], capture_output=True, text=True, timeout=600)

@@ -28,7 +28,7 @@ import pytest
 from elanus.base.errors import Action, ElanusError
 from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
 from elanus.testing.fakes.virtual_time import VirtualLoop
-from elanus.testing.harness.standalone import Options, VirtualGround, World
+from elanus.testing.harness.standalone import Options, VirtualBackend, World
 from elanus.testing.invariants import check_all
 from elanus.testing.sim.run import one_thread
 from tests.nodes.node_calls import Client, row
@@ -73,7 +73,7 @@ class BranchingCutter(Cutter):
         self._branches = branches
 
     def __call__(self, point: Point) -> None:
-        if point.path != VirtualGround.folder and point.verb in VERBS:
+        if point.path != VirtualBackend.folder and point.verb in VERBS:
             self.points.append(point)
             if self._branches.begin():
                 self.cut()
@@ -92,7 +92,7 @@ class Play:
     done: Counter[str] = field(default_factory=Counter)
 
     def __post_init__(self) -> None:
-        self.world = World(VirtualGround(self.seed, ForgettingDisk(hook=self.cutter)), OPTIONS)
+        self.world = World(VirtualBackend(self.seed, ForgettingDisk(hook=self.cutter)), OPTIONS)
         self.client = Client(self.world)
 
     # --- the play ---------------------------------------------------------------------------------------------------
@@ -160,22 +160,22 @@ class Play:
     # --- after it ---------------------------------------------------------------------------------------------------
     async def recover(self, power_seed: int, again_at: int) -> None:
         """Open the store after a cut, with another cut in the recovery if `again_at` is reached in it."""
-        ground = self.world.ground
-        assert isinstance(ground, VirtualGround)
+        backend = self.world.backend
+        assert isinstance(backend, VirtualBackend)
         await self.world.kill()
-        ground.cut_power(power_seed)
-        second = ground.disk.hook = Cutter(again_at)
+        backend.cut_power(power_seed)
+        second = backend.disk.hook = Cutter(again_at)
         self.cutter = second
         if not await self.unless_cut(self.world.start()):
             await self.world.kill()
-            ground.cut_power(power_seed + 1)
+            backend.cut_power(power_seed + 1)
             self.done["cut again"] += 1
             await self.world.start()
         elif second.happened.is_set():
             await self.world.kill()
-            ground.cut_power(power_seed + 2)
+            backend.cut_power(power_seed + 2)
             await self.world.start()
-        ground.disk.hook = None
+        backend.disk.hook = None
 
     async def check(self) -> None:
         """Everything acknowledged is there and nothing else; then the world goes on, and its invariants hold."""
@@ -210,8 +210,8 @@ async def play_all(cutter: BranchingCutter, branches: Branches) -> None:
     is_whole = await play.run()
     if not cutter.happened.is_set():
         assert is_whole
-        assert isinstance(play.world.ground, VirtualGround)
-        play.world.ground.disk.hook = None
+        assert isinstance(play.world.backend, VirtualBackend)
+        play.world.backend.disk.hook = None
         await play.check()
         await play.world.stop()
         return
@@ -253,7 +253,7 @@ def kind_of(point: Point) -> str:
     return point.verb
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.long
 def test_power_cut_at_every_point() -> None:
     """In a process of its own, which has no threads and can fork."""

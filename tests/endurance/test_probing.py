@@ -32,7 +32,7 @@ from tests.endurance.probe_client import (
     STILL_COUNT,
     vectors,
 )
-from tests.support.servers import BUSY, DrillServer
+from tests.support.servers import BUSY, LocalServer
 
 logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
 
@@ -127,7 +127,7 @@ class Churn:
 
 
 def play(folder: Path, seconds: float) -> None:
-    server = DrillServer(folder, *BUSY).wait_ready()
+    server = LocalServer(folder, *BUSY).wait_ready()
     try:
         client = MilvusClient(server.uri)
         create(client)
@@ -161,7 +161,7 @@ def play(folder: Path, seconds: float) -> None:
         server.kill()
 
 
-def report(churn: Churn, told: list[dict[str, Any]], server: DrillServer) -> None:
+def report(churn: Churn, told: list[dict[str, Any]], server: LocalServer) -> None:
     probes = sum((Counter(one["probes"]) for one in told), Counter())
     faults = [fault for one in told for fault in one["faults"]] + churn.faults
     said = server.errors()
@@ -175,7 +175,7 @@ def report(churn: Churn, told: list[dict[str, Any]], server: DrillServer) -> Non
         print("-", fault)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_probed_for_long(tmp_path: Path) -> None:
     play(tmp_path / "store", 65.0)

@@ -11,7 +11,7 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.filled import INSERT_ROWS, create_index, normal_vectors
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 ROWS, DIM = 60_000, 64
 TURNS = 7
@@ -49,10 +49,10 @@ def scalar_index_s(client: MilvusClient) -> float:
     return passed
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.timed
 def test_a_scalar_index_does_not_wait_for_a_vector_index(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     try:
         client = MilvusClient(server.uri)
         fill(client)

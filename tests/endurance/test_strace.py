@@ -25,7 +25,7 @@ from pymilvus.grpc_gen import common_pb2, milvus_pb2, milvus_pb2_grpc, schema_pb
 
 from tests.endurance import syscall_trace
 from tests.endurance.writers import KINDS, UNKNOWN, Writer, create, total
-from tests.support.servers import BUSY, DrillServer
+from tests.support.servers import BUSY, LocalServer
 
 WRITERS = 8
 CALLS_EACH = 12
@@ -137,7 +137,7 @@ STORE_IS_DEAD = 1001
 INJECTIONS = ("fdatasync:error=EIO:when=60+45", "fdatasync:error=ENOSPC:when=60+45", "fsync:error=EIO:when=40+25")
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("injection", INJECTIONS)
 def test_syncs_that_fail(tmp_path: Path, injection: str) -> None:
     """The kernel answers every 45th sync with an error: such a write is refused or its fate is called unknown, the log
@@ -146,7 +146,7 @@ def test_syncs_that_fail(tmp_path: Path, injection: str) -> None:
     call = injection.partition(":")[0]
     prefix = ("strace", "-f", "-D", "-o", "/dev/null", "-e", f"trace={call}", "-e", f"inject={injection}")
     kind = KINDS[0]
-    server = DrillServer(tmp_path / "store", *BUSY, prefix=prefix).wait_ready()
+    server = LocalServer(tmp_path / "store", *BUSY, prefix=prefix).wait_ready()
     writers = [Writer(number, kind, random.Random(number), unknown=UNKNOWN | {STORE_IS_DEAD}) for number in range(4)]
     try:
         client = MilvusClient(server.uri)
@@ -167,7 +167,7 @@ def test_syncs_that_fail(tmp_path: Path, injection: str) -> None:
         assert alive or call in server.errors() or "error" in server.errors(), server.errors()
     finally:
         server.kill()
-    server = DrillServer(tmp_path / "store", *BUSY).wait_ready()
+    server = LocalServer(tmp_path / "store", *BUSY).wait_ready()
     try:
         client = MilvusClient(server.uri)
         rows = sum(writer.check(client) for writer in writers)
@@ -188,19 +188,19 @@ def test_syncs_that_fail(tmp_path: Path, injection: str) -> None:
     assert not [fault for writer in writers for fault in writer.faults]
 
 
-def again_and_again(writer: Writer, server: DrillServer, stop: threading.Event) -> None:
+def again_and_again(writer: Writer, server: LocalServer, stop: threading.Event) -> None:
     """The writer gives up at an unknown outcome; here it goes on while the server lives."""
     while not stop.is_set() and server.is_alive:
         writer.run(server.uri, stop)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_each_acknowledgement_follows_a_sync(tmp_path: Path) -> None:
     need_strace()
     folder = tmp_path / "trace"
     folder.mkdir()
     prefix = ("strace", *syscall_trace.FLAGS, "-o", str(folder / "thread"))
-    server = DrillServer(tmp_path / "store", prefix=prefix).wait_ready()
+    server = LocalServer(tmp_path / "store", prefix=prefix).wait_ready()
     try:
         client = MilvusClient(server.uri, timeout=60)
         client.create_collection("watched", dimension=4)

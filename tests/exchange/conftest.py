@@ -7,19 +7,19 @@ from collections.abc import Iterator
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 
 @pytest.fixture(scope="session")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DrillServer]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
     """A running server."""
-    started = DrillServer(tmp_path_factory.mktemp("tables"))
+    started = LocalServer(tmp_path_factory.mktemp("tables"))
     yield started.wait_ready()
     started.kill()
 
 
 @pytest.fixture
-def client(server: DrillServer) -> Iterator[MilvusClient]:
+def client(server: LocalServer) -> Iterator[MilvusClient]:
     """A client of it."""
     client = MilvusClient(server.uri)
     yield client

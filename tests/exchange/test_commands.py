@@ -10,7 +10,7 @@ import pytest
 from pymilvus import MilvusClient
 
 from elanus.app.cli import main
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 FILMS = """id;Title;Year;Rating;Comment
@@ -40,7 +40,7 @@ def rows_in(path: Path) -> list[dict[str, Any]]:
 
 
 def test_in_and_out(
-    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     films = tmp_path / "films.csv"
     films.write_text(FILMS)
@@ -71,7 +71,7 @@ def test_in_and_out(
 
 
 def test_bad_rows(
-    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     films, schema, bad = tmp_path / "bad.csv", tmp_path / "bad.toml", tmp_path / "bad_rows.csv"
     films.write_text(FILMS.replace("8,2", "great"))
@@ -88,7 +88,7 @@ def test_bad_rows(
 
 
 def test_into_a_collection_with_a_dynamic_field(
-    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     client.create_collection("quick", dimension=2)
     table = tmp_path / "table.csv"
@@ -105,12 +105,12 @@ def test_into_a_collection_with_a_dynamic_field(
 
 
 def test_a_whole_server(
-    server: DrillServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The collections of one database, and of all."""
     films, back = tmp_path / "films.csv", tmp_path / "films.jsonl"
     films.write_text(FILMS)
-    other = DrillServer(tmp_path / "other").wait_ready()
+    other = LocalServer(tmp_path / "other").wait_ready()
     try:
         MilvusClient(other.uri).create_database("cinema")
         run(capsys, "import", str(films), "--to", other.uri, "--database", "cinema", "--yes")

@@ -11,7 +11,7 @@ from pymilvus import DataType, MilvusClient
 
 import elanus
 from elanus.app.cli import main
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 SCALARS = (
@@ -93,7 +93,7 @@ def rows_of(client: MilvusClient, name: str) -> list[dict[str, Any]]:
     return [{**row, "$meta": json.loads(row["$meta"])} for row in rows]
 
 
-def test_there_and_back(server: DrillServer, client: MilvusClient, tmp_path: Path) -> None:
+def test_there_and_back(server: LocalServer, client: MilvusClient, tmp_path: Path) -> None:
     make(client, "there")
     client.insert("there", ROWS)
     expected = rows_of(client, "there")

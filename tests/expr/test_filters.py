@@ -19,7 +19,7 @@ from elanus.expr.operators.like import LikeShape, compile_like
 from elanus.expr.operators.sets import NumberSet
 from elanus.model.columns import Column
 from elanus.testing.fakes.virtual_time import SeededRandom
-from tests.expr.twin import INT64, SCHEMA, MemorySource, Row
+from tests.expr.reference import INT64, SCHEMA, MemorySource, Row
 
 
 class Columns:

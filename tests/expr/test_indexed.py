@@ -15,7 +15,7 @@ from elanus.expr.binding.bound_tree import ColumnCompare, RowLeaf
 from elanus.index.registry import build_scalar, load_scalar, resolve
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.model.index import IndexDefinition
-from tests.expr.twin import CASES, LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
+from tests.expr.reference import CASES, LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
 
 _SETTINGS = settings(max_examples=20, deadline=None, suppress_health_check=list(HealthCheck))
 """Three filters each: rows take longer to draw and to index."""

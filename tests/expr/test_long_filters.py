@@ -9,7 +9,7 @@ import pytest
 
 from elanus.expr import FilterError, evaluate, filters, parse_filter
 from elanus.expr.parsing import lexer
-from tests.expr.twin import SCHEMA, Document, MemorySource
+from tests.expr.reference import SCHEMA, Document, MemorySource
 
 NAMES = ("pk", "i8", "i64", "f", "d", "b", "s", "j", "ai", "as_", "i32", "ts", "$meta")
 ROWS = [

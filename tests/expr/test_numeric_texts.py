@@ -64,7 +64,7 @@ class Rows:
 
 
 def number_at(document: Any) -> float | None:
-    """Twin: what is at the path, as a number."""
+    """Reference: what is at the path, as a number."""
     value = document.get("p") if isinstance(document, dict) else None
     if isinstance(value, str):
         spelled = re.fullmatch(r"[ \t\r\n]*(-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?)[ \t\r\n]*", value, re.ASCII)
@@ -73,7 +73,7 @@ def number_at(document: Any) -> float | None:
 
 
 def passes(document: Any, symbol: str, constant: float) -> bool:
-    """Twin: a NULL document is UNKNOWN; what is no number is equal to none; doubles are compared as doubles."""
+    """Reference: a NULL document is UNKNOWN; what is no number is equal to none; doubles are compared as doubles."""
     number = number_at(document)
     if document is None or number is None:
         return document is not None and symbol == "!="

@@ -15,7 +15,7 @@ from elanus.model.channel import ORIGIN
 from elanus.model.segment import FileRef, SegmentEntry, ValueRange
 from elanus.search import pruning
 from elanus.segment import min_max_stats
-from tests.expr.twin import CASES, ROWS, SCHEMA, Case, MemorySource, Row
+from tests.expr.reference import CASES, ROWS, SCHEMA, Case, MemorySource, Row
 
 STORED = msgspec.structs.replace(
     SCHEMA, fields=tuple(field for field in SCHEMA.fields if field.name not in ("vector", "text", "st[v]"))

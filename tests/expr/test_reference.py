@@ -1,4 +1,4 @@
-"""The columnar evaluator against the twin, on generated rows and generated filters."""
+"""The columnar evaluator against the reference, on generated rows and generated filters."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from elanus.expr import evaluate, parse_filter
-from tests.expr.twin import CASES, LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
+from tests.expr.reference import CASES, LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
 
 _SETTINGS = settings(max_examples=34, deadline=None, suppress_health_check=list(HealthCheck))
 """Three filters each: rows take longer to draw."""

@@ -14,7 +14,7 @@ from elanus.expr.parsing.parser import NESTING_MAX, parse
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.testing.fakes.virtual_time import SeededRandom
-from tests.expr.twin import SCHEMA, Document, MemorySource, Row
+from tests.expr.reference import SCHEMA, Document, MemorySource, Row
 
 PLAIN = CollectionSchema("plain", (FieldSchema(100, "pk", DataType.INT64, is_primary=True),))
 

@@ -1,4 +1,4 @@
-"""A dumb twin of the filter language: generated expressions that know their text and their truth on one row.
+"""A dumb reference of the filter language: generated expressions that know their text and their truth on one row.
 
 A `Case` is a filter text together with a function from a row (a dict of Python values, None for NULL) to True, False
 or None (UNKNOWN). The functions are written from the contract, value by value, with no columns and no parse trees.

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import SystemClock, real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import SystemClock, real_runtime
 from elanus.functions.providers.allowlist import Allowance
 from elanus.functions.providers.models import Models
 from elanus.model.schema import FieldSchema
@@ -41,12 +41,12 @@ def with_models(
     failures: list[tuple[str, BaseException]] = []
 
     async def main() -> tuple[T, float]:
-        real = real_doors(lambda *failure: failures.append(failure))
+        real = real_runtime(lambda *failure: failures.append(failure))
         clock = HurriedClock()
-        doors: Doors = replace(real, clock=clock)
+        runtime: Runtime = replace(real, clock=clock)
         variables = {"MILVUS_OPENAI_API_KEY": KEY} if environment is None else environment
         try:
-            return await work(Models(doors, Allowance(frozenset(origins), {}, variables), **limits)), clock.slept_s
+            return await work(Models(runtime, Allowance(frozenset(origins), {}, variables), **limits)), clock.slept_s
         finally:
             await real.stop_tasks()
             real.close()

@@ -1,5 +1,5 @@
-"""MinHash signatures: bit by bit those of a plain twin, near to the overlap of the texts, and refused where none can be
-made."""
+"""MinHash signatures: bit by bit those of a plain reference, near to the overlap of the texts, and refused where none
+can be made."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.jit import is_compiled
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.functions.compiled.minhash import smallest, smallest_numpy
 from elanus.functions.contract import Services
 from elanus.functions.minhash import MinHash, permutations, twister
@@ -38,17 +38,17 @@ def signatures(texts: Sequence[str], places: int = PLACES, **params: str) -> np.
     MinHash().check(function, [TEXT], [signature_field(32 * places)])
 
     async def main() -> np.ndarray:
-        doors = real_doors(lambda *failure: None)
+        runtime = real_runtime(lambda *failure: None)
         try:
-            made = MinHash().make(function, schema, Services(doors))
+            made = MinHash().make(function, schema, Services(runtime))
             return await made.queries(texts, {})
         finally:
-            doors.close()
+            runtime.close()
 
     return numbers_of(asyncio.run(main()), 32)
 
 
-def twin(text: str, size: int, *, words: bool, sha1: bool, seed: int) -> list[int]:
+def reference(text: str, size: int, *, words: bool, sha1: bool, seed: int) -> list[int]:
     """From the definition, number by number."""
     units = [word.lower().encode() for word in text.split()] if words else [bytes([one]) for one in text.encode()]
     shingles = [b"".join(units[at : at + size]) for at in range(max(1, len(units) - size + 1))] if units else []
@@ -73,7 +73,7 @@ def twin(text: str, size: int, *, words: bool, sha1: bool, seed: int) -> list[in
 def test_signatures_are_those_of_the_twin(texts: list[str], size: int, words: bool, sha1: bool, seed: int) -> None:
     params = {"hash_function": "sha1" if sha1 else "xxhash", "token_level": "word" if words else "char"}
     made = signatures(texts, shingle_size=str(size), seed=str(seed), **params)
-    assert made.tolist() == [twin(text, size, words=words, sha1=sha1, seed=seed) for text in texts]
+    assert made.tolist() == [reference(text, size, words=words, sha1=sha1, seed=seed) for text in texts]
 
 
 def test_numbers_are_drawn_as_elsewhere() -> None:

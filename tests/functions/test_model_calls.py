@@ -14,7 +14,7 @@ import pytest
 
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.runtime.system import SystemClock
-from elanus.functions.providers.http import HttpDoor, Post
+from elanus.functions.providers.http import HttpListener, Post
 from elanus.functions.providers.models import Models
 from elanus.functions.providers.query_cache import KeptQueries
 from elanus.functions.providers.retries import seconds_until
@@ -108,7 +108,7 @@ def test_what_comes_before_a_call_does_not_count(server: ModelServer) -> None:
         return {"Authorization": f"Bearer {KEY}"}
 
     async def main() -> int:
-        door = HttpDoor(SystemClock(), 1)
+        door = HttpListener(SystemClock(), 1)
         post = Post(f"{server.origin}/v1/embeddings", {}, {"input": ["a"], "model": "m"}, sign)
         return (await door.post(post, 0.5, len)).status
 

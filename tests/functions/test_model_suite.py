@@ -54,7 +54,7 @@ def test_faults_are_rejected() -> None:
         check_reranker("words")
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_those_of_the_package_are_accepted() -> None:
     """Their weights come from the Hugging Face hub."""
     check_embedding("all-MiniLM-L6-v2", 384)

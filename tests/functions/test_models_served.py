@@ -23,7 +23,7 @@ from pymilvus import (
 )
 
 from tests.support.model_servers import DIMENSION, KEY, TEI, VLLM, Fault, ModelServer, direction, likeness, serving
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 from tests.support.tokenizer_server import TokenizerServer, tokenizing
 
 pytestmark = pytest.mark.slow
@@ -53,20 +53,20 @@ def tokenizer() -> Iterator[TokenizerServer]:
 @pytest.fixture(scope="module")
 def server(
     models: ModelServer, tokenizer: TokenizerServer, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[DrillServer]:
+) -> Iterator[LocalServer]:
     folder = tmp_path_factory.mktemp("models")
     keys = folder / "keys.toml"
     keys.write_text(f'[openai]\napikey = "{KEY}"\n[mine]\napikey = "{KEY}"\n')
     flags = ("--set", f"models.addresses={models.origin}", "--set", f"models.keys_file={keys}")
     flags = (*flags, "--set", f"models.tokenizers={tokenizer.origin}", "--set", "models.timeout_s=20")
-    server = DrillServer(folder / "data", *flags).wait_ready()
+    server = LocalServer(folder / "data", *flags).wait_ready()
     yield server
     assert KEY not in server.errors()
     server.kill()
 
 
 @pytest.fixture(scope="module")
-def client(server: DrillServer) -> Iterator[MilvusClient]:
+def client(server: LocalServer) -> Iterator[MilvusClient]:
     client = MilvusClient(server.uri)
     yield client
     client.close()
@@ -125,7 +125,7 @@ def test_hybrid_search_of_text_and_vector(client: MilvusClient, texts: str) -> N
     assert [hit["id"] for hit in found] == sorted(ranks, key=lambda key: (-np.float32(ranks[key]), key))
 
 
-def test_rest(server: DrillServer, texts: str) -> None:
+def test_rest(server: LocalServer, texts: str) -> None:
     def post(path: str, **body: Any) -> Any:
         request = urllib.request.Request(
             f"{server.uri}/v2/vectordb/{path}",
@@ -205,8 +205,8 @@ def test_a_model_that_fails_is_told(client: MilvusClient, models: ModelServer, t
         client.search(texts, [[0.0, 0.0]], anns_field="other", limit=6, ranker=reranker(models, ["a"]))
 
 
-@pytest.mark.drill
-def test_the_examples_of_the_manual(server: DrillServer) -> None:
+@pytest.mark.extended
+def test_the_examples_of_the_manual(server: LocalServer) -> None:
     """With the models that come with the package, whose weights are on the Hugging Face hub."""
     page = (Path(__file__).resolve().parents[2] / "docs" / "models.md").read_text()
     first, *others = re.findall(r"```python\n(.*?)```", page, re.DOTALL)

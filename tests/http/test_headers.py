@@ -18,13 +18,13 @@ BLOCKS = some.lists(some.lists(some.tuples(NAMES, VALUES), max_size=8), min_size
 
 @given(blocks=BLOCKS, sizes=some.lists(some.sampled_from([0, 64, 4096]), max_size=3), coded=some.booleans())
 def test_blocks_are_read_as_by_the_library(blocks: list[list[tuple[str, str]]], sizes: list[int], coded: bool) -> None:
-    encoder, twin, reader = Encoder(), Decoder(), HeaderReader(1 << 20)
+    encoder, reference, reader = Encoder(), Decoder(), HeaderReader(1 << 20)
     for number, block in enumerate(blocks):
         if number < len(sizes):
             encoder.header_table_size = sizes[number]
         for _ in range(2):  # the second time much of it is known
             data = encoder.encode([(name.encode(), value.encode()) for name, value in block], huffman=coded)
-            assert list(reader.read(data)) == [tuple(header) for header in twin.decode(data, raw=True)]
+            assert list(reader.read(data)) == [tuple(header) for header in reference.decode(data, raw=True)]
 
 
 HEADERS = some.lists(some.tuples(NAMES, VALUES), max_size=4)
@@ -35,10 +35,10 @@ TIMES = some.integers(1_766_500_000_000, 1_766_599_999_999).map(str) | VALUES
 def test_blocks_that_differ_in_a_time_are_read_as_by_the_library(
     before: list[tuple[str, str]], after: list[tuple[str, str]], times: list[str], coded: bool
 ) -> None:
-    encoder, twin, reader = Encoder(), Decoder(), HeaderReader(1 << 16)
+    encoder, reference, reader = Encoder(), Decoder(), HeaderReader(1 << 16)
     for time in ["1766500000000", "1766500000000", *times]:
         data = encoder.encode([*before, ("client-request-unixmsec", time, True), *after], huffman=coded)
-        assert list(reader.read(data)) == [tuple(header) for header in twin.decode(data, raw=True)]
+        assert list(reader.read(data)) == [tuple(header) for header in reference.decode(data, raw=True)]
 
 
 @given(headers=some.lists(some.tuples(some.binary(min_size=1, max_size=300), some.binary(max_size=300)), max_size=5))

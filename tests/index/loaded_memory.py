@@ -18,8 +18,8 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.index.columns.sparse import packed_queries
 from elanus.index.contract import VectorIndex
 from elanus.index.exact_index import CompleteIndex
@@ -133,7 +133,7 @@ def memory(folder: str) -> tuple[int, int]:
     return totals["Pss:"], totals["Rss:"]
 
 
-async def write(doors: Doors, objects: ObjectStore, index_type: str) -> None:
+async def write(runtime: Runtime, objects: ObjectStore, index_type: str) -> None:
     kind = KINDS[index_type]
     schema, vectors = schema_of(kind), vectors_of(kind)
     field = schema.fields[1]
@@ -143,21 +143,21 @@ async def write(doors: Doors, objects: ObjectStore, index_type: str) -> None:
     columns = {100: Column(np.arange(ROWS)), 101: Column(vectors), 102: Column(texts)}
     data = SegmentData(Batch(ROWS, columns), np.arange(1, ROWS + 1, dtype=np.uint64), None)
     place = SegmentPlace(1, "by-dev-rootcoord-dml_0_1v0", 7, 1, ORIGIN, "ab")
-    entry = await write_segment(doors, objects, data, schema, place)
-    file = await write_file(doors, objects, "index", list(build(resolved, vectors, 1)))
+    entry = await write_segment(runtime, objects, data, schema, place)
+    file = await write_file(runtime, objects, "index", list(build(resolved, vectors, 1)))
     params = {name: str(value) for name, value in resolved.params.items()}
     index = IndexFile(1, 101, index_type, kind.metric.value, file, params, file_version(index_type))
     print(msgspec.json.encode(msgspec.structs.replace(entry, indexes=(index,))).decode())
 
 
 async def load_and_search(
-    doors: Doors, objects: ObjectStore, entry: SegmentEntry, queries: np.ndarray
+    runtime: Runtime, objects: ObjectStore, entry: SegmentEntry, queries: np.ndarray
 ) -> tuple[SealedSegment, VectorIndex]:
     file = entry.indexes[0]
     kind = KINDS[file.resolved_type]
-    segment = await open_segment(doors, objects, entry, schema_of(kind))
-    local = await open_local(doors, objects, file.file) if lives_on_disk(file.resolved_type) else None
-    index = load(await map_verified(doors, objects, file.file), local)
+    segment = await open_segment(runtime, objects, entry, schema_of(kind))
+    local = await open_local(runtime, objects, file.file) if lives_on_disk(file.resolved_type) else None
+    index = load(await map_verified(runtime, objects, file.file), local)
     for field_id in (100, 101, 102):
         segment.column(field_id)
     for start in range(0, len(queries), 8):
@@ -170,10 +170,10 @@ async def load_and_search(
 
 
 async def main(folder: str, action: str, index_type: str) -> None:
-    doors = real_doors(lambda name, error: None, cores=1)
-    objects = await open_posix(doors, folder + "/objects", lambda error: None)
+    runtime = real_runtime(lambda name, error: None, cores=1)
+    objects = await open_posix(runtime, folder + "/objects", lambda error: None)
     if action == "write":
-        await write(doors, objects, index_type)
+        await write(runtime, objects, index_type)
         return
     queries = queries_of(KINDS[index_type])
     entry = msgspec.json.decode(sys.stdin.readline(), type=SegmentEntry)
@@ -185,7 +185,7 @@ async def main(folder: str, action: str, index_type: str) -> None:
         gc.collect()
         release_memory()
         before = memory(folder)
-        loaded = await load_and_search(doors, objects, entry, queries)
+        loaded = await load_and_search(runtime, objects, entry, queries)
     release_memory()
     if action == "hold":
         print("loaded", flush=True)

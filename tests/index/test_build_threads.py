@@ -66,7 +66,7 @@ def test_faiss_can_be_kept_from_asking_for_signals() -> None:
     assert faiss.InterruptCallback.get_period_hint(1 << 40) > 1 << 20
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "case", [case for name, case in CASES.items() if name not in CHEAP], ids=lambda case: case.label
 )

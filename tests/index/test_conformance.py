@@ -39,7 +39,7 @@ FILTERED = {
 the metrics by floats, where it has all of them."""
 
 
-def is_drilled(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
+def is_extended(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
     if check in (check_planned, check_correlated) and case.metric is not FILTERED.get(case.data_type, case.metric):
         return True
     return check is check_time or not (case.data_type is FieldType.FLOAT_VECTOR or case.index_type in ALL_TYPES)
@@ -50,7 +50,7 @@ def tried() -> Iterator[Any]:
     for check in CHECKS:
         for case in CASES:
             quick = case.label in FIRST_OF_ITS_TYPE and check in QUICK and case.index_type not in SLOW_TYPES
-            cost = (pytest.mark.drill,) if is_drilled(check, case) else () if quick else (pytest.mark.slow,)
+            cost = (pytest.mark.extended,) if is_extended(check, case) else () if quick else (pytest.mark.slow,)
             # Any worker may take a case, whose checks have the file in common.
             marks = (*cost, pytest.mark.xdist_group(case.label))
             yield pytest.param(check, case, id=f"{check.__name__.removeprefix('check_')}-{case.label}", marks=marks)

@@ -16,7 +16,7 @@ from elanus.model.types import Metric
 from elanus.testing.conformance.index import IndexCase, check_index
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.packages import example, install, on_path, python_path
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 CASE = IndexCase("HYPERPLANES", Metric.COSINE, {"bits": "512"}, weak={"shortlist": 1}, strong={"shortlist": 50})
 BROKEN = """
@@ -84,7 +84,7 @@ def test_pymilvus_builds_and_searches_it_and_a_fault_in_it_ends_nothing(
     installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", python_path(installed))
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     try:
         values = normal_vectors(1500, 16)

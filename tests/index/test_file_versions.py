@@ -22,7 +22,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import add_index, needs_ind
 from elanus.segment.memory_estimate import footprint
 from tests.support.filled import create, create_index, fill, normal_vectors
 from tests.support.packages import example, install, python_path
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 FIELD = FieldSchema(101, "v", FieldType.FLOAT_VECTOR, type_params={"dim": "8"})
 SCHEMA = CollectionSchema("c", (FieldSchema(100, "id", FieldType.INT64, is_primary=True), FIELD))
@@ -94,7 +94,7 @@ def test_a_server_of_another_release_builds_the_file_again_and_refuses_a_damaged
     keys = []
     for text in (first, second):
         install(package, {"elanus_hyperplanes": text}, names)
-        server = DrillServer(data).wait_ready()
+        server = LocalServer(data).wait_ready()
         client = MilvusClient(server.uri)
         try:
             if not keys:
@@ -123,7 +123,7 @@ def test_a_server_of_another_release_builds_the_file_again_and_refuses_a_damaged
     flipped = bytearray(keys[1].read_bytes())
     flipped[len(flipped) // 2] ^= 1
     keys[1].write_bytes(flipped)
-    server = DrillServer(data)
+    server = LocalServer(data)
     try:
         said = f"{keys[1].name.removesuffix('.object')} is damaged"
         until = time.monotonic() + 60
@@ -137,7 +137,7 @@ def test_a_server_of_another_release_builds_the_file_again_and_refuses_a_damaged
 def _without_the_package(package: Path, data: Path) -> None:
     """Rows are served on; a search by the index that nobody knows is refused, and ends nothing."""
     install(package, {}, {})
-    server = DrillServer(data).wait_ready()
+    server = LocalServer(data).wait_ready()
     client = MilvusClient(server.uri)
     try:
         assert client.query("c", "id == 7", output_fields=["id"], consistency_level="Strong") == [{"id": 7}]

@@ -10,7 +10,7 @@ import pytest
 from pymilvus import MilvusClient
 
 from tests.support.filled import create, create_index, fill, normal_vectors
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 ROWS, DIMENSION = 20_000, 64
 SLOW_TO_BUILD: Mapping[str, Mapping[str, int]] = {
@@ -20,12 +20,12 @@ SLOW_TO_BUILD: Mapping[str, Mapping[str, int]] = {
 WAIT_S_MAX = 120.0
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("index_type", SLOW_TO_BUILD)
 def test_a_build_survives_a_kill(tmp_path: Path, index_type: str) -> None:
     values = normal_vectors(ROWS, DIMENSION)
     # With one thread a build takes seconds on any machine.
-    server = DrillServer(tmp_path / "data", "--set", "index.build_threads=1").wait_ready()
+    server = LocalServer(tmp_path / "data", "--set", "index.build_threads=1").wait_ready()
     client = MilvusClient(server.uri, dedicated=True)
     try:
         create(client, "c", DIMENSION)
@@ -39,7 +39,7 @@ def test_a_build_survives_a_kill(tmp_path: Path, index_type: str) -> None:
         client.close()
     assert state["state"] == "InProgress", "the kill came too late"
     assert not _index_files(tmp_path)
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri, dedicated=True)
     try:
         until = time.monotonic() + WAIT_S_MAX

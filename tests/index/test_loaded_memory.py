@@ -19,12 +19,12 @@ from elanus.base.limits import MIB
 from elanus.testing.conformance.index import index_cases
 from tests.index.loaded_memory import KINDS
 from tests.support.filled import create, create_index, fill, normal_vectors
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 PROGRAM = Path(__file__).with_name("loaded_memory.py")
 FAST = ("IVF_FLAT",)
-DRILLED = (pytest.mark.drill, pytest.mark.apart)
-TYPES = [pytest.param(name, marks=pytest.mark.slow if name in FAST else DRILLED) for name in sorted(KINDS)]
+EXTENDED = (pytest.mark.extended, pytest.mark.apart)
+TYPES = [pytest.param(name, marks=pytest.mark.slow if name in FAST else EXTENDED) for name in sorted(KINDS)]
 MEASURES = pytest.mark.skipif(not Path("/proc/self/smaps").exists(), reason="needs Linux's /proc/<pid>/smaps")
 
 
@@ -112,7 +112,7 @@ KEPT_AS = {
 @pytest.mark.slow
 @pytest.mark.skipif(not Path("/proc/self/maps").exists(), reason="needs Linux's /proc/<pid>/maps")
 def test_an_index_is_mapped_unless_the_user_says_otherwise(tmp_path: Path) -> None:
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     try:
         values = normal_vectors(1500, 16)
@@ -159,7 +159,7 @@ def _mapped(process_id: int) -> dict[str, bool]:
 
 @pytest.mark.slow
 def test_a_load_beyond_the_memory_there_is_is_refused_and_ends_nothing(tmp_path: Path) -> None:
-    server = DrillServer(tmp_path / "data", "--set", "segment.loaded_bytes_max=500000").wait_ready()
+    server = LocalServer(tmp_path / "data", "--set", "segment.loaded_bytes_max=500000").wait_ready()
     client = MilvusClient(server.uri)
     try:
         values = normal_vectors(2000, 32)

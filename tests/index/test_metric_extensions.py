@@ -22,7 +22,7 @@ from elanus.testing.conformance.index import IndexCase, check_index
 from elanus.testing.conformance.metric import check_metric
 from tests.support.filled import normal_vectors
 from tests.support.packages import example, install, on_path, python_path
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 OTHERS = """
 import numpy as np
@@ -188,7 +188,7 @@ def test_a_metric_that_nobody_brings_is_refused() -> None:
 @pytest.mark.slow
 def test_pymilvus_searches_by_it(installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", python_path(installed))
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     try:
         values = normal_vectors(1500, 16)

@@ -24,7 +24,7 @@ from elanus.testing.conformance.datasets import (
     assert_well_formed,
     data_of,
     recall_by_score,
-    twin_best,
+    reference_best,
 )
 from elanus.testing.conformance.filtered_search import FreeIndex
 
@@ -71,7 +71,7 @@ def test_what_is_given_is_found(index_type: str, which: str) -> None:
         found = search_planned(FreeIndex(index), data.column, asked, RowMask.of(keep))
         assert_well_formed(found, scores, K, index.metric, keep)
         assert (found.rows >= 0).all()
-        assert recall_by_score(found, scores, twin_best(scores, K, index.metric, keep), index.metric) >= 0.95
+        assert recall_by_score(found, scores, reference_best(scores, K, index.metric, keep), index.metric) >= 0.95
 
 
 def test_no_more_is_looked_at_than_in_a_full_column() -> None:

@@ -29,8 +29,8 @@ from elanus.testing.conformance.datasets import (
     assert_well_formed,
     entries_of,
     recall_by_score,
-    twin_best,
-    twin_scores,
+    reference_best,
+    reference_scores,
 )
 from elanus.testing.conformance.filtered_search import FreeIndex, Subject, check_correlated
 
@@ -134,7 +134,7 @@ def mask_for(kind: str, share: float, metric: Metric) -> Bools:
     if kind == "random":
         keep[np.random.default_rng(count).permutation(ROWS)[:count]] = True
     else:
-        order = twin_best(twin_scores(data()[0], data()[1][:1], metric), ROWS, metric)[0]
+        order = reference_best(reference_scores(data()[0], data()[1][:1], metric), ROWS, metric)[0]
         keep[order[:count] if kind == "near" else order[::-1][:count]] = True
     return keep
 
@@ -177,12 +177,12 @@ def test_any_index_under_any_filter_gives_k_rows_and_nearly_the_right_ones(
     keep = mask_for(kind, count / ROWS, metric)
     mask, index = RowMask.of(keep), FreeIndex(real_index(index_type))
     found = search_planned(index, Vectors(vectors), VectorSearch(queries, k, metric), mask)
-    scores = twin_scores(vectors, queries, metric)
+    scores = reference_scores(vectors, queries, metric)
     assert_well_formed(found, scores, k, metric, keep)
     assert ((found.rows >= 0).sum(axis=1) == min(k, mask.count)).all()
     # Above NEARLY_ALL the user's own effort decides; one query of a few rows may miss one of them.
     if mask.count <= NEARLY_ALL * ROWS and query_count * k >= 100:
-        assert recall_by_score(found, scores, twin_best(scores, k, metric, keep), metric) >= 0.95
+        assert recall_by_score(found, scores, reference_best(scores, k, metric, keep), metric) >= 0.95
 
 
 def test_few_deletes_do_not_widen_the_search_and_anticorrelated_ones_do() -> None:
@@ -281,7 +281,7 @@ def test_ranges_hold_what_the_definition_says(
 ) -> None:
     vectors, queries = data()[0], data()[1][:query_count]
     keep = mask_for("random", share, metric)
-    scores = twin_scores(vectors, queries, metric).astype(np.float32)
+    scores = reference_scores(vectors, queries, metric).astype(np.float32)
     places = np.array([min(1.0, low + width), low])
     radius, inner = np.quantile(scores, 1 - places if metric.larger_is_better else places)
     params: dict[str, object] = {"radius": float(radius)}
@@ -290,7 +290,7 @@ def test_ranges_hold_what_the_definition_says(
     index = PerfectIndex(vectors, metric) if with_index else None
     request = VectorSearch(queries, 50, metric, params)
     found = search_planned(index, Vectors(vectors), request, RowMask.of(keep))
-    assert_well_formed(found, twin_scores(vectors, queries, metric), 50, metric, keep)
+    assert_well_formed(found, reference_scores(vectors, queries, metric), 50, metric, keep)
     assert in_range(found.scores[found.rows >= 0], metric, params).all()
     # Rows within rounding of a bound may fall on either side of it.
     margin = np.float32(1e-4) * (1 + np.abs(scores))
@@ -328,8 +328,8 @@ def test_the_index_is_not_asked_before_a_planned_search_is_run(share: float) -> 
     assert len(index.asked) > 0
 
 
-DRILLED_ROWS = 100_000
-DRILLED = {
+EXTENDED_ROWS = 100_000
+EXTENDED = {
     "HNSW": {"M": "16", "efConstruction": "60"},
     "HNSW_SQ": {"M": "16", "efConstruction": "60"},
     "HNSW_PQ": {"M": "16", "efConstruction": "60", "m": "8"},
@@ -346,28 +346,28 @@ DRILLED = {
 """Definitions of every type that takes filters."""
 
 
-def drilled_data(index_type: str) -> Data:
+def extended_data(index_type: str) -> Data:
     """Rows of which ten pass at 0.01 %."""
     random = np.random.default_rng(17)
     if index_type == "BIN_IVF_FLAT":
         centres = random.integers(0, 256, (200, 16), np.uint8)
-        flipped = np.packbits(random.random((DRILLED_ROWS + 8, 128)) < 0.15, axis=1)
+        flipped = np.packbits(random.random((EXTENDED_ROWS + 8, 128)) < 0.15, axis=1)
         bits = centres[random.integers(0, 200, len(flipped))] ^ flipped
-        return Data(bits[:DRILLED_ROWS], bits[DRILLED_ROWS:])
+        return Data(bits[:EXTENDED_ROWS], bits[EXTENDED_ROWS:])
     if index_type == "SPARSE_INVERTED_INDEX":
-        has = random.random((DRILLED_ROWS + 4, 40)) < 0.3
+        has = random.random((EXTENDED_ROWS + 4, 40)) < 0.3
         dense = np.where(has, random.gamma(2.0, 1.0, has.shape), 0).astype(np.float32)
         dense[:, 0] += np.float32(0.01)
-        return SparseData(dense[:DRILLED_ROWS], packed_queries([entries_of(row) for row in dense[DRILLED_ROWS:]]))
+        return SparseData(dense[:EXTENDED_ROWS], packed_queries([entries_of(row) for row in dense[EXTENDED_ROWS:]]))
     centres = random.normal(size=(200, 16))
-    values = centres[random.integers(0, 200, DRILLED_ROWS + 8)] + 0.6 * random.normal(size=(DRILLED_ROWS + 8, 16))
-    return Data(values[:DRILLED_ROWS].astype(np.float32), values[DRILLED_ROWS:].astype(np.float32))
+    values = centres[random.integers(0, 200, EXTENDED_ROWS + 8)] + 0.6 * random.normal(size=(EXTENDED_ROWS + 8, 16))
+    return Data(values[:EXTENDED_ROWS].astype(np.float32), values[EXTENDED_ROWS:].astype(np.float32))
 
 
-@pytest.mark.drill
-@pytest.mark.parametrize("index_type", DRILLED)
+@pytest.mark.extended
+@pytest.mark.parametrize("index_type", EXTENDED)
 def test_the_promise_holds_where_ten_of_many_rows_pass(index_type: str) -> None:
-    data = drilled_data(index_type)
+    data = extended_data(index_type)
     data_type, metric = DataType.FLOAT_VECTOR, Metric.L2
     weak: dict[str, object] = {"nprobe": 1}
     if index_type.startswith("HNSW"):
@@ -379,7 +379,7 @@ def test_the_promise_holds_where_ten_of_many_rows_pass(index_type: str) -> None:
     if index_type == "SPARSE_INVERTED_INDEX":
         data_type, metric, weak = DataType.SPARSE_FLOAT_VECTOR, Metric.IP, {}
     field = FieldSchema(100, "v", data_type, type_params={"dim": str(data.shape[1])})
-    given = {"index_type": index_type, "metric_type": metric.value, **DRILLED[index_type]}
+    given = {"index_type": index_type, "metric_type": metric.value, **EXTENDED[index_type]}
     resolved = registry.resolve(registry.validate_definition(given, field), field)
     index = registry.load(memoryview(b"".join(registry.build(resolved, data.buildable, 2))))
     check_correlated(Subject(index, data, data.column, weak, weak))

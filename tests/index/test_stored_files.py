@@ -10,7 +10,7 @@ import pytest
 
 from elanus.index import registry
 from elanus.model.types import DataType, Metric
-from elanus.testing.conformance.datasets import Data, assert_well_formed, data_of, recall_by_score, twin_best
+from elanus.testing.conformance.datasets import Data, assert_well_formed, data_of, recall_by_score, reference_best
 from elanus.testing.conformance.filtered_search import K
 from elanus.testing.conformance.index import IndexCase, file_of, index_cases
 
@@ -50,7 +50,7 @@ def test_a_stored_file_answers(index_type: str) -> None:
     scores = data.scores(case.metric)
     found = index.search(data.queries, index.candidates(K, case.strong), None, case.strong)
     assert_well_formed(found, scores if index.scores_exactly else None, found.rows.shape[1], case.metric)
-    assert recall_by_score(found, scores, twin_best(scores, K, case.metric), case.metric) >= case.recall_min
+    assert recall_by_score(found, scores, reference_best(scores, K, case.metric), case.metric) >= case.recall_min
 
 
 if __name__ == "__main__":

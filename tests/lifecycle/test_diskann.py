@@ -10,7 +10,7 @@ import pytest
 from pymilvus import MilvusClient
 
 from tests.support.filled import create, fill
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +39,7 @@ def asked(client: MilvusClient, queries: np.ndarray, filter: str = "") -> list[l
 
 def test_a_killed_server_answers_as_before(tmp_path: Path) -> None:
     stored, queries = vectors(ROWS, 1), vectors(20, 2)
-    server = DrillServer(tmp_path / "data", *BACKGROUND).wait_ready()
+    server = LocalServer(tmp_path / "data", *BACKGROUND).wait_ready()
     try:
         client = MilvusClient(server.uri)
         create(client, "disk", DIMENSION, {"index_type": "DISKANN", "metric_type": "L2"})
@@ -57,7 +57,7 @@ def test_a_killed_server_answers_as_before(tmp_path: Path) -> None:
         truth = np.argsort(distances[:, ::step], axis=1)[:, :K] * step
         hits = [len({row for row, _ in one} & set(best)) for one, best in zip(found, truth.tolist(), strict=True)]
         assert np.mean(hits) / K >= 0.95
-    again = DrillServer(tmp_path / "data", *BACKGROUND).wait_ready()
+    again = LocalServer(tmp_path / "data", *BACKGROUND).wait_ready()
     try:
         client = MilvusClient(again.uri)
         assert (asked(client, queries), asked(client, queries, "id % 3 == 0")) == before

@@ -8,7 +8,7 @@ import pytest
 from pymilvus import MilvusClient, MilvusException, connections, utility
 from pymilvus.client.types import ResourceGroupConfig, ResourceGroupInfo
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 DEFAULT = "__default_resource_group"
@@ -68,7 +68,7 @@ def test_properties_say_where_a_collection_is_loaded(client: MilvusClient, loade
     assert [replica.resource_group for replica in client.describe_replica(loaded)] == [DEFAULT]
 
 
-def test_older_clients_transfer_nodes(client: MilvusClient, server: DrillServer, loaded: str) -> None:
+def test_older_clients_transfer_nodes(client: MilvusClient, server: LocalServer, loaded: str) -> None:
     connections.connect("groups", uri=server.uri)
     try:
         utility.create_resource_group("mine", using="groups")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from pymilvus import DataType, MilvusClient
 
-from tests.support.servers import BUSY, DrillServer
+from tests.support.servers import BUSY, LocalServer
 
 pytestmark = pytest.mark.slow
 
@@ -111,7 +111,7 @@ class Counted:
     """A server that counts, and how often each way of answering was taken since it was last asked."""
 
     def __init__(self, folder: Path, *flags: str) -> None:
-        self.server = DrillServer(folder, *flags, "--metrics-port", "0").wait_ready()
+        self.server = LocalServer(folder, *flags, "--metrics-port", "0").wait_ready()
         port = re.search(r"metrics on port (\d+)", self.server.announcement)
         assert port is not None
         self._url = f"http://127.0.0.1:{port[1]}/metrics"
@@ -214,7 +214,7 @@ def test_strings_are_cast_to_numbers_where_an_index_says_so(counted: Counted, cl
 
 
 def test_a_kill_during_builds_loses_nothing(tmp_path: Path) -> None:
-    server = DrillServer(tmp_path / "data", *BUSY).wait_ready()
+    server = LocalServer(tmp_path / "data", *BUSY).wait_ready()
     client = MilvusClient(server.uri)
     fill(client, "rows")
     expected = {field: ids(client, "rows", filter) for field, (_, filter) in INDEXES.items()}
@@ -225,7 +225,7 @@ def test_a_kill_during_builds_loses_nothing(tmp_path: Path) -> None:
         time.sleep(0.02 * turn)
         client.close()
         server.kill()
-        server = DrillServer(tmp_path / "data", *BUSY).wait_ready()
+        server = LocalServer(tmp_path / "data", *BUSY).wait_ready()
         client = MilvusClient(server.uri)
     for field in INDEXES:
         wait_for(f"the index of {field}", lambda name=field: is_finished(client, "rows", name))

@@ -20,7 +20,7 @@ from pymilvus import (
 )
 
 from tests.lifecycle.test_scalar_indexes import Counted, fresh, ids, wait_for
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 
@@ -98,7 +98,7 @@ def test_words_of_growing_and_sealed_rows(tmp_path: Path) -> None:
 
 def test_analyzers_can_be_tried(tmp_path: Path) -> None:
     """Described in the call or those of a field, by gRPC and by REST; what none can be made of is refused."""
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     english, quiet = {"type": "english"}, {"type": "standard", "stop_words": ["the"]}
     assert client.run_analyzer("The running dogs", english).tokens == ["run", "dog"]
@@ -135,7 +135,7 @@ def test_analyzers_can_be_tried(tmp_path: Path) -> None:
 
 def test_the_words_of_a_search_are_marked_in_its_hits(tmp_path: Path) -> None:
     """Those that were searched, and those of a filter; the text itself need not be asked for."""
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.link.frames import HEAD, SCRATCH_BYTES, SILENT_MAX, STRANGE_BYTES_MAX, Body, Connection, FrameKind
 from elanus.link.transport import FORMAT, UNANSWERED_MAX, Hello, Welcome
 from elanus.model.columns import Batch
@@ -51,13 +51,13 @@ def test_frames_arrive_whole_however_the_stream_is_cut(sent: list[Frame], cuts: 
 
 async def received(stream: bytes, piece: Callable[[], int]) -> list[Frame]:
     """What a connection makes of these bytes when it gets them in such pieces."""
-    doors, taken = real_doors(lambda name, error: None), list[Frame]()
+    runtime, taken = real_runtime(lambda name, error: None), list[Frame]()
 
     def take(connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
         taken.append((kind, method, number, bytes(body)))
 
     one, other = socket.socketpair()
-    connection = Connection(doors, 60.0, take, lambda connection: None)
+    connection = Connection(runtime, 60.0, take, lambda connection: None)
     await asyncio.get_running_loop().create_connection(lambda: connection, sock=one)
     connection.trust()
     while stream:
@@ -68,8 +68,8 @@ async def received(stream: bytes, piece: Callable[[], int]) -> list[Frame]:
     connection.abort()
     await connection.wait_closed()
     other.close()
-    await doors.stop_tasks()
-    doors.close()
+    await runtime.stop_tasks()
+    runtime.close()
     return taken
 
 
@@ -128,7 +128,7 @@ class Served:
     async def is_well(self) -> None:
         """The good client is served, nobody else holds a task, and nothing was reported."""
         assert await self.postman.add(1) == 2
-        await until(lambda: self.network.doors.tasks.names() == ["keep a connection alive"] * 2)
+        await until(lambda: self.network.runtime.tasks.names() == ["keep a connection alive"] * 2)
         assert not self.network.reported
 
 
@@ -231,7 +231,7 @@ def test_a_server_that_speaks_something_else_was_not_reached(answer: bytes) -> N
         error = await raised(network.join().connect(f"127.0.0.1:{port}#token", Postman).add(1))
         assert isinstance(error, UnavailableError), repr(error)
         server.close()
-        await until(lambda: not network.doors.tasks.names())
+        await until(lambda: not network.runtime.tasks.names())
 
     play(scenario)
 
@@ -312,7 +312,7 @@ def test_closing_leaves_no_task() -> None:
             await asyncio.gather(*(member.connect(address, Postman).add(1) for address in addresses))
         for member in members:
             await member.close()
-        await until(lambda: not network.doors.tasks.names())
+        await until(lambda: not network.runtime.tasks.names())
 
     play(scenario)
 
@@ -325,7 +325,7 @@ def test_closing_while_connecting_leaves_nothing_open() -> None:
         await asyncio.sleep(0)
         await client.close()
         assert isinstance(await raised(call), UnavailableError)
-        await until(lambda: not network.doors.tasks.names())
+        await until(lambda: not network.runtime.tasks.names())
         await member.close()
 
     play(scenario)

@@ -17,7 +17,7 @@ from typing import Protocol
 import pytest
 
 from elanus.base.errors import Action, InvariantError, ReplyLostError, UnavailableError
-from elanus.base.runtime.system import RealDoors, real_doors
+from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.link.transport import FORMAT, Hello, Link, StreamTransport, mismatch
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.testing.conformance.cases import case_name
@@ -39,7 +39,7 @@ HERE = Path(__file__).resolve().parent
 class Loopback:
     """Members on ports of this machine, all in one process."""
 
-    doors: RealDoors
+    runtime: RealRuntime
     link: Link = field(default_factory=lambda: Link("127.0.0.1:0", "cluster", keep_alive_s=0.5, grace_s=2.0))
     reported: list[BaseException] = field(default_factory=list)
     calls: list[tuple[str, int]] = field(default_factory=list)
@@ -47,7 +47,7 @@ class Loopback:
     def join(self, link: Link | None = None) -> StreamTransport:
         return StreamTransport(
             link or self.link,
-            self.doors,
+            self.runtime,
             report=self.reported.append,
             observe=lambda name, code, seconds: self.calls.append((name, code)),
         )
@@ -55,12 +55,12 @@ class Loopback:
 
 def play(scenario: Callable[[Loopback], Awaitable[None]]) -> None:
     async def run() -> None:
-        doors = real_doors(lambda name, error: None)
+        runtime = real_runtime(lambda name, error: None)
         try:
-            await scenario(Loopback(doors))
+            await scenario(Loopback(runtime))
         finally:
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
 
     asyncio.run(run())
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import sys
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.meta.sqlite import open_sqlite
 from elanus.meta.store import Put
 
 
 async def main(path: str, first: int) -> None:
-    doors = real_doors(lambda name, error: sys.exit(f"{name}: {error!r}"))
-    store = await open_sqlite(doors, path)
+    runtime = real_runtime(lambda name, error: sys.exit(f"{name}: {error!r}"))
+    store = await open_sqlite(runtime, path)
     number = first
     while True:
         value = b"%d" % number

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.meta.etcd import EtcdMetaStore, open_etcd
 from elanus.meta.etcd_client import Options
 from tests.support.services import Service
@@ -28,7 +28,7 @@ class Harness:
     """A store on etcd, whose leases take real time."""
 
     store: EtcdMetaStore
-    doors: Doors
+    runtime: Runtime
     second_s: float = SECOND_S
 
     async def pass_time(self, seconds: float) -> None:
@@ -40,14 +40,14 @@ def play(options: Options, scenario: Callable[[Harness], Awaitable[None]]) -> No
 
     async def main() -> None:
         failures: list[str] = []
-        doors = real_doors(lambda name, error: failures.append(f"{name}: {error!r}"))
-        store = await open_etcd(doors, options)
+        runtime = real_runtime(lambda name, error: failures.append(f"{name}: {error!r}"))
+        store = await open_etcd(runtime, options)
         try:
-            await asyncio.wait_for(scenario(Harness(store, doors)), 60)
+            await asyncio.wait_for(scenario(Harness(store, runtime)), 60)
         finally:
             await store.close()
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
         assert not failures, failures
 
     asyncio.run(main())

@@ -1,4 +1,4 @@
-"""Doors and stores for the meta tests."""
+"""Runtime and stores for the meta tests."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.memory import open_memory
 from elanus.meta.sqlite import open_sqlite
@@ -17,11 +17,11 @@ from elanus.testing.conformance.meta import ManualClock
 
 @dataclasses.dataclass
 class Harness:
-    """A store on the real doors with a clock of its own."""
+    """A store on the real runtime with a clock of its own."""
 
     store: LocalMetaStore
     clock: ManualClock
-    doors: Doors
+    runtime: Runtime
     second_s: float = 1.0
 
     async def pass_time(self, seconds: float) -> None:
@@ -34,11 +34,11 @@ def play(kind: str, folder: Path, scenario: Callable[[Harness], Awaitable[None]]
     async def main() -> None:
         failures: list[str] = []
         clock = ManualClock()
-        real = real_doors(lambda name, error: failures.append(f"{name}: {error!r}"))
-        doors = Doors(clock, real.random, real.tasks, real.compute, real.files)
-        store = open_memory(doors) if kind == "memory" else await open_sqlite(doors, str(folder / "meta.db"))
+        real = real_runtime(lambda name, error: failures.append(f"{name}: {error!r}"))
+        runtime = Runtime(clock, real.random, real.tasks, real.compute, real.files)
+        store = open_memory(runtime) if kind == "memory" else await open_sqlite(runtime, str(folder / "meta.db"))
         try:
-            await asyncio.wait_for(scenario(Harness(store, clock, doors)), 20)
+            await asyncio.wait_for(scenario(Harness(store, clock, runtime)), 20)
         finally:
             await store.close()
             await real.stop_tasks()

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from elanus.base.errors import CorruptedError, FencedError, InvariantError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import (
     ConflictError,
     alter_schema,
@@ -148,9 +148,9 @@ def test_keys_are_apart() -> None:
 
 
 def test_a_collection_comes_and_changes_whole() -> None:
-    async def scenario(doors: Doors) -> None:
-        meta, objects = open_memory(doors), MemoryObjectStore()
-        manifests = Manifests(doors, meta, objects)
+    async def scenario(runtime: Runtime) -> None:
+        meta, objects = open_memory(runtime), MemoryObjectStore()
+        manifests = Manifests(runtime, meta, objects)
         await run(meta, create(Election(node_id=1)))
         election = await fetch(meta, Election, Election(node_id=1).key)
         assert election is not None
@@ -193,8 +193,8 @@ def test_a_collection_comes_and_changes_whole() -> None:
 
 
 def test_terms_only_grow() -> None:
-    async def scenario(doors: Doors) -> None:
-        meta = open_memory(doors)
+    async def scenario(runtime: Runtime) -> None:
+        meta = open_memory(runtime)
         assert await fetch_channel(meta, "p_0") is None
         first, term = assign(None, "p_0", owner=3)
         await run(meta, first)
@@ -216,8 +216,8 @@ def test_terms_only_grow() -> None:
 
 
 def test_bounds_and_removals() -> None:
-    async def scenario(doors: Doors) -> None:
-        meta = open_memory(doors)
+    async def scenario(runtime: Runtime) -> None:
+        meta = open_memory(runtime)
         await run(meta, create_or_replace(None, IdBound(value=1)))
         old = await fetch(meta, IdBound, IdBound(value=1).key)
         await run(meta, create_or_replace(old, IdBound(value=9)))
@@ -237,15 +237,15 @@ def test_bounds_and_removals() -> None:
 
 
 def test_snapshot_holds_the_catalog_without_leased_keys() -> None:
-    async def scenario(doors: Doors) -> None:
-        meta, objects = open_memory(doors), MemoryObjectStore()
+    async def scenario(runtime: Runtime) -> None:
+        meta, objects = open_memory(runtime), MemoryObjectStore()
         lease = await meta.grant(5)
         await run(meta, create(Election(node_id=1), lease))
         for number in range(3):
             await run(meta, create(collection(number)))
-        ref = await write_snapshot(doors, meta, objects, intent_id=12)
-        taken = await read_snapshot(doors, objects, ref)
-        other = open_memory(doors)
+        ref = await write_snapshot(runtime, meta, objects, intent_id=12)
+        taken = await read_snapshot(runtime, objects, ref)
+        other = open_memory(runtime)
         for key, value in taken.values:
             await other.transact((), (Put(key, value),))
         assert [(item.key, item.value) for item in await other.range("")] == [

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta import local
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.state import State
@@ -44,9 +44,9 @@ def test_sqlite_history_survives_reopening(first: list[Step], second: list[Step]
     with tempfile.TemporaryDirectory() as folder:
 
         async def begin(harness: Harness) -> None:
-            twin = await check_history(harness.store, first)
-            kept.extend(sorted(twin.items.values(), key=lambda item: item.key))
-            revisions.append(twin.revision if twin.log else 0)
+            reference = await check_history(harness.store, first)
+            kept.extend(sorted(reference.items.values(), key=lambda item: item.key))
+            revisions.append(reference.revision if reference.log else 0)
 
         async def go_on(harness: Harness) -> None:
             taken = await harness.store.snapshot("")
@@ -92,9 +92,9 @@ class SlowJournal:
 
 
 def test_a_lease_ends_though_no_further_transaction_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         journal = SlowJournal()
-        store = LocalMetaStore(doors, State(), journal)
+        store = LocalMetaStore(runtime, State(), journal)
         await put(store, "l", b"", await store.grant(1))
         journal.pause_s = 1.0
         await asyncio.gather(*(store.transact((), (Put("a", b""),)) for _ in range(3)))

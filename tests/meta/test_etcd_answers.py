@@ -11,7 +11,7 @@ import pytest
 
 from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.protobuf import integer
-from elanus.base.runtime.system import SystemClock, real_doors
+from elanus.base.runtime.system import SystemClock, real_runtime
 from elanus.meta import etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_wire import LEASE_GRANT
@@ -47,13 +47,13 @@ def play(channel: RefusingChannel, scenario: Callable[[etcd.EtcdMetaStore], Awai
     """Run the scenario on a store behind this channel, and close the store."""
 
     async def main() -> None:
-        doors = real_doors(lambda *_: None)
+        runtime = real_runtime(lambda *_: None)
         options = Options(endpoints=("refusing",), prefix="p")
-        store = etcd.EtcdMetaStore(doors, options, lambda *_: cast("grpc.aio.Channel", channel))
+        store = etcd.EtcdMetaStore(runtime, options, lambda *_: cast("grpc.aio.Channel", channel))
         await scenario(store)
         await store.close()
-        await doors.stop_tasks()
-        doors.close()
+        await runtime.stop_tasks()
+        runtime.close()
 
     asyncio.run(main())
 

@@ -16,8 +16,8 @@ import pytest
 from elanus.app.config.store_urls import open_meta
 from elanus.base.errors import UnavailableError
 from elanus.base.limits import KIB, MIB
-from elanus.base.runtime.interfaces import Clock, Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Clock, Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.meta.etcd import open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_maintenance import (
@@ -41,15 +41,15 @@ SIZE_BYTES_MAX = 128 * MIB
 """What docs/deployment.md promises, for little that lives."""
 
 
-def play(scenario: Callable[[Doors], Coroutine[Any, Any, None]]) -> None:
+def play(scenario: Callable[[Runtime], Coroutine[Any, Any, None]]) -> None:
     async def main() -> None:
         failures: list[object] = []
-        doors = real_doors(lambda *failure: failures.append(failure))
+        runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            await scenario(doors)
+            await scenario(runtime)
         finally:
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
         assert not failures, failures
 
     asyncio.run(main())
@@ -74,9 +74,9 @@ def test_a_user_whom_it_does_not_know_is_refused_for_good(own_etcd: Service) -> 
     for words in (("user", "add", "root:secret"), ("user", "grant-role", "root", "root"), ("auth", "enable")):
         etcdctl(own_etcd, *words)
 
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         with pytest.raises(StoreRefusesError, match="give a user"):
-            await open_meta(doors, f"etcd://root:wrong@127.0.0.1:{own_etcd.port}/p", {})
+            await open_meta(runtime, f"etcd://root:wrong@127.0.0.1:{own_etcd.port}/p", {})
 
     play(scenario)
 
@@ -121,11 +121,11 @@ def quick_etcd(tmp_path: Path) -> Any:
 
 @pytest.mark.slow
 def test_what_is_compacted_is_gone_and_what_lives_stays(quick_etcd: Service) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
-        store = await open_etcd(doors, options)
+        store = await open_etcd(runtime, options)
         revisions = [(await store.transact((), [Put("a", b"%d" % number)])).revision for number in range(5)]
-        async with EtcdUpkeep(doors, options) as upkeep:
+        async with EtcdUpkeep(runtime, options) as upkeep:
             assert (await upkeep.status()).revision == revisions[-1]
             for _ in range(2):
                 await upkeep.compact(revisions[-1])
@@ -137,14 +137,14 @@ def test_what_is_compacted_is_gone_and_what_lives_stays(quick_etcd: Service) -> 
     play(scenario)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_the_active_coordinator_compacts(quick_etcd: Service, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "elanus", "run", "coordinator", "--metrics-port", "-1", "--until-eof"]
     command += ["--meta", f"etcd://127.0.0.1:{quick_etcd.port}/elanus", "--store", f"file://{tmp_path}/objects"]
     command += ["--set", "cluster.meta_history_s=5"]
 
-    async def scenario(doors: Doors) -> None:
-        store = await open_etcd(doors, Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="other"))
+    async def scenario(runtime: Runtime) -> None:
+        store = await open_etcd(runtime, Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="other"))
         first = (await store.transact((), [Put("a", b"")])).revision
         for _ in range(CHANGES_MIN):
             await store.transact((), [Put("a", b"")])
@@ -158,7 +158,7 @@ def test_the_active_coordinator_compacts(quick_etcd: Service, tmp_path: Path) ->
 
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as coordinator:
         try:
-            play(lambda doors: asyncio.wait_for(scenario(doors), 90))
+            play(lambda runtime: asyncio.wait_for(scenario(runtime), 90))
         finally:
             coordinator.kill()
 
@@ -180,7 +180,7 @@ class Hastened:
         await self._clock.sleep(seconds / self._factor)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.alone
 def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Service) -> None:
     """As many bytes as a cluster writes in a day that flushes 2.6 times a second, in one change a second, and a process
@@ -189,15 +189,15 @@ def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Servic
     options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
     sizes: list[int] = []
 
-    async def write(doors: Doors, numbers: range) -> None:
-        store = await open_etcd(doors, options)
+    async def write(runtime: Runtime, numbers: range) -> None:
+        store = await open_etcd(runtime, options)
         for number in numbers:
             await store.transact((), [Put(f"shard/{number % keys}", value)])
         await store.close()
 
-    async def come_and_go(doors: Doors, count: int) -> None:
+    async def come_and_go(runtime: Runtime, count: int) -> None:
         for number in range(count):
-            store = await open_etcd(doors, options)
+            store = await open_etcd(runtime, options)
             await store.transact((), [Put(f"node/{number}", b"x", await store.grant(15))])
             await store.close()
 
@@ -212,13 +212,13 @@ def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Servic
             sizes.append((await upkeep.status()).size_bytes)
             await asyncio.sleep(0.5)
 
-    async def scenario(doors: Doors) -> None:
-        async with EtcdUpkeep(doors, options) as upkeep:
-            clock = Hastened(doors.clock, day_s=180)
-            others = [doors.tasks.spawn(keep(History(300.0), upkeep, clock), name="history")]
-            others.append(doors.tasks.spawn(measure(upkeep), name="sizes"))
-            writers = [write(doors, range(first, changes, at_once)) for first in range(at_once)]
-            await asyncio.gather(*writers, come_and_go(doors, DAY_S // 60))
+    async def scenario(runtime: Runtime) -> None:
+        async with EtcdUpkeep(runtime, options) as upkeep:
+            clock = Hastened(runtime.clock, day_s=180)
+            others = [runtime.tasks.spawn(keep(History(300.0), upkeep, clock), name="history")]
+            others.append(runtime.tasks.spawn(measure(upkeep), name="sizes"))
+            writers = [write(runtime, range(first, changes, at_once)) for first in range(at_once)]
+            await asyncio.gather(*writers, come_and_go(runtime, DAY_S // 60))
             for one in others:
                 one.cancel()
 

@@ -63,7 +63,7 @@ def test_a_refusal_says_nothing_of_an_attempt_before_it(tmp_path: Path) -> None:
         front.behind = ("127.0.0.1", service.port)
         await front.start()
         options = Options(endpoints=(front.address,), prefix="behind")
-        store = await open_etcd(harness.doors, options)
+        store = await open_etcd(harness.runtime, options)
         await put(store, "warm")
         front.meet(Outage(reply_lost=1.0))
         call = asyncio.ensure_future(store.transact((absent("once"),), (Put("once", b"1"),)))

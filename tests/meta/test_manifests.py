@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from elanus.base.errors import CorruptedError, FencedError, InvariantError, OutcomeUnknownError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.meta.catalog import (
     ChannelRecords,
     ConflictError,
@@ -92,10 +92,10 @@ class UnsureStore(LocalMetaStore):
 class World:
     """Two shards on two pchannels, both owned at term 1."""
 
-    def __init__(self, doors: Doors) -> None:
-        self.meta = UnsureStore(doors, State(), None)
+    def __init__(self, runtime: Runtime) -> None:
+        self.meta = UnsureStore(runtime, State(), None)
         self.objects = SlowUpload()
-        self.manifests = Manifests(doors, self.meta, self.objects)
+        self.manifests = Manifests(runtime, self.meta, self.objects)
 
     async def build(self) -> World:
         for pchannel in ("p_0", "p_1"):
@@ -126,10 +126,10 @@ class World:
 
 def play(scenario: Callable[[World], Awaitable[None]]) -> None:
     async def main() -> None:
-        doors = real_doors(lambda name, error: pytest.fail(f"{name}: {error}"))
-        await scenario(await World(doors).build())
-        await doors.stop_tasks()
-        doors.close()
+        runtime = real_runtime(lambda name, error: pytest.fail(f"{name}: {error}"))
+        await scenario(await World(runtime).build())
+        await runtime.stop_tasks()
+        runtime.close()
 
     asyncio.run(main())
 

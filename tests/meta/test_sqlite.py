@@ -20,8 +20,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, OutcomeUnknownError, StorageError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import RealDoors, real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.thread_pools import DISK_THREADS
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
@@ -33,20 +33,20 @@ T = TypeVar("T")
 WRITER = Path(__file__).with_name("counting_writer.py")
 
 
-def run(scenario: Callable[[Doors], Awaitable[T]]) -> T:
+def run(scenario: Callable[[Runtime], Awaitable[T]]) -> T:
     async def main() -> T:
-        doors = real_doors(lambda name, error: None)
+        runtime = real_runtime(lambda name, error: None)
         try:
-            return await scenario(doors)
+            return await scenario(runtime)
         finally:
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
 
     return asyncio.run(main())
 
 
-async def read(doors: Doors, path: Path) -> list[Item]:
-    store = await open_sqlite(doors, str(path))
+async def read(runtime: Runtime, path: Path) -> list[Item]:
+    store = await open_sqlite(runtime, str(path))
     items = await store.range("")
     await store.close()
     return items
@@ -58,10 +58,10 @@ def test_a_close_waits_for_the_write_that_nobody_waits_for_any_more(tmp_path: Pa
     not be closed under it."""
     begun, released = threading.Event(), threading.Event()
 
-    async def scenario(doors: Doors) -> None:
-        store = await open_sqlite(doors, str(tmp_path / "meta.db"))
+    async def scenario(runtime: Runtime) -> None:
+        store = await open_sqlite(runtime, str(tmp_path / "meta.db"))
         # All disk threads have started, so that the close finds one that is free.
-        await asyncio.gather(*(doors.compute.run_io(time.sleep, 0.05) for _ in range(DISK_THREADS)))
+        await asyncio.gather(*(runtime.compute.run_io(time.sleep, 0.05) for _ in range(DISK_THREADS)))
         journal = cast("Any", store)._journal
         commit = journal._commit
 
@@ -73,7 +73,7 @@ def test_a_close_waits_for_the_write_that_nobody_waits_for_any_more(tmp_path: Pa
         journal._commit = commit_when_released
         writing = asyncio.ensure_future(store.transact((), [Put("a", b"1")]))
         await asyncio.to_thread(begun.wait)
-        await cast("RealDoors", doors).stop_tasks()
+        await cast("RealRuntime", runtime).stop_tasks()
         closing = asyncio.ensure_future(store.close())
         await asyncio.wait((closing,), timeout=0.1)
         assert not closing.done()
@@ -83,7 +83,7 @@ def test_a_close_waits_for_the_write_that_nobody_waits_for_any_more(tmp_path: Pa
             await writing
 
     run(scenario)
-    assert [item.key for item in run(lambda doors: read(doors, tmp_path / "meta.db"))] == ["a"]
+    assert [item.key for item in run(lambda runtime: read(runtime, tmp_path / "meta.db"))] == ["a"]
 
 
 # --- power ----------------------------------------------------------------------------------------------------------
@@ -109,9 +109,9 @@ def test_kill_loses_no_answered_commit(tmp_path: Path) -> None:
     for count in (5, 120):
         answered = kill_after(path, first, count)
 
-        async def check(doors: Doors, answered: int = answered) -> None:
+        async def check(runtime: Runtime, answered: int = answered) -> None:
             nonlocal first, revision
-            store = await open_sqlite(doors, str(path))
+            store = await open_sqlite(runtime, str(path))
             newest = await store.get("newest")
             assert newest is not None and answered <= int(newest.value) <= answered + 1
             for item in await store.range("n/"):
@@ -138,8 +138,8 @@ def test_leases_end_with_the_process(tmp_path: Path) -> None:
     revisions: list[int] = []
     play("sqlite", tmp_path, hold)
 
-    async def look(doors: Doors) -> None:
-        store = await open_sqlite(doors, str(copy / "meta.db"))
+    async def look(runtime: Runtime) -> None:
+        store = await open_sqlite(runtime, str(copy / "meta.db"))
         taken = await store.snapshot("")
         assert [item.key for item in taken.items] == ["kept"]
         assert taken.revision > revisions[0]
@@ -184,10 +184,10 @@ def filled(*, crashed: bool) -> Iterator[tuple[Path, list[Item]]]:
         yield (folder / "copy" if crashed else folder) / "meta.db", kept
 
 
-async def read_or_named(doors: Doors, path: Path, kind: type[ElanusError]) -> list[Item] | None:
+async def read_or_named(runtime: Runtime, path: Path, kind: type[ElanusError]) -> list[Item] | None:
     """What is in the store; None where it is refused in that way, with its name."""
     try:
-        return await read(doors, path)
+        return await read(runtime, path)
     except kind as error:
         assert str(path) in error.message
         return None
@@ -198,7 +198,7 @@ async def read_or_named(doors: Doors, path: Path, kind: type[ElanusError]) -> li
 def test_a_flipped_bit_is_found_or_harmless(place: float, bit: int) -> None:
     with filled_once() as (path, kept):
         damage(path, int(place * path.stat().st_size), bit)
-        found = run(lambda doors: read_or_named(doors, path, ElanusError))
+        found = run(lambda runtime: read_or_named(runtime, path, ElanusError))
         assert found in (None, kept)
 
 
@@ -207,7 +207,7 @@ def test_a_flipped_bit_is_found_or_harmless(place: float, bit: int) -> None:
 def test_a_cut_is_found_or_harmless(place: float) -> None:
     with filled_once() as (path, kept):
         path.write_bytes(path.read_bytes()[: max(1, int(place * path.stat().st_size))])
-        found = run(lambda doors: read_or_named(doors, path, CorruptedError))
+        found = run(lambda runtime: read_or_named(runtime, path, CorruptedError))
         assert found in (None, kept)
 
 
@@ -218,7 +218,7 @@ def test_a_flipped_bit_in_the_journal_never_drops_older_commits(place: float, bi
     with filled_once(crashed=True) as (path, kept):
         journal = path.with_name("meta.db-wal")
         damage(journal, int(place * journal.stat().st_size), bit)
-        found = run(lambda doors: read_or_named(doors, path, ElanusError))
+        found = run(lambda runtime: read_or_named(runtime, path, ElanusError))
         newest = max(item.mod_revision for item in kept)
         older = {item.key for item in kept if item.mod_revision < newest}
         assert found in (None, kept) or older <= {item.key for item in found}
@@ -270,9 +270,9 @@ def test_changed_content_is_found(statement: str) -> None:
             connection.execute(statement)
         connection.close()
 
-        async def look(doors: Doors) -> None:
+        async def look(runtime: Runtime) -> None:
             with pytest.raises(CorruptedError, match=r"meta\.db"):
-                await open_sqlite(doors, str(path))
+                await open_sqlite(runtime, str(path))
 
         run(look)
 
@@ -282,17 +282,17 @@ def test_foreign_files_are_refused(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "meta.db"
     path.write_bytes(content)
 
-    async def look(doors: Doors) -> None:
+    async def look(runtime: Runtime) -> None:
         with pytest.raises(CorruptedError, match=r"meta\.db"):
-            await open_sqlite(doors, str(path))
+            await open_sqlite(runtime, str(path))
 
     run(look)
 
 
 # --- room, owner, speed ---------------------------------------------------------------------------------------------
 def test_a_full_store_does_nothing_and_lives(tmp_path: Path) -> None:
-    async def fill(doors: Doors) -> None:
-        store = await open_sqlite(doors, str(tmp_path / "meta.db"), bytes_max=256 * 1024)
+    async def fill(runtime: Runtime) -> None:
+        store = await open_sqlite(runtime, str(tmp_path / "meta.db"), bytes_max=256 * 1024)
         count = 0
         with pytest.raises(DiskFullError):
             while True:
@@ -304,19 +304,19 @@ def test_a_full_store_does_nothing_and_lives(tmp_path: Path) -> None:
         await store.transact((), (Put("k999", bytes(15_000)),))
         kept = await store.range("")
         await store.close()
-        assert await read(doors, tmp_path / "meta.db") == kept
+        assert await read(runtime, tmp_path / "meta.db") == kept
 
     run(fill)
 
 
 def test_one_owner(tmp_path: Path) -> None:
-    async def twice(doors: Doors) -> None:
+    async def twice(runtime: Runtime) -> None:
         path = str(tmp_path / "deep" / "er" / "meta.db")
-        store = await open_sqlite(doors, path)
+        store = await open_sqlite(runtime, path)
         with pytest.raises(InUseError):
-            await open_sqlite(doors, path)
+            await open_sqlite(runtime, path)
         await store.close()
-        await (await open_sqlite(doors, path)).close()
+        await (await open_sqlite(runtime, path)).close()
 
     run(twice)
 
@@ -339,9 +339,9 @@ class FailingJournal:
 
 
 def test_after_a_failed_write_nothing_is_trusted() -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         journal = FailingJournal()
-        store = LocalMetaStore(doors, State(), journal)
+        store = LocalMetaStore(runtime, State(), journal)
         await store.transact((), (Put("a", b"1"),))
         journal.error = DiskFullError("full")
         with pytest.raises(DiskFullError):

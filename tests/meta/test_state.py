@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from elanus.base.limits import META_VALUE_BYTES_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.memory import open_memory
 from elanus.meta.state import HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, State
 from elanus.meta.store import CompactedError, Put
@@ -42,8 +42,8 @@ def test_history_is_bounded_by_bytes() -> None:
 
 
 def test_a_reader_that_falls_behind_is_told() -> None:
-    async def scenario(doors: Doors) -> None:
-        store = open_memory(doors)
+    async def scenario(runtime: Runtime) -> None:
+        store = open_memory(runtime)
         await store.transact((), (Put("a", b""),))
         changes = aiter(store.watch("", 0))
         assert (await anext(changes)).revision == 1

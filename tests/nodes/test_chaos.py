@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import Action, DiskFullError, ElanusError, OutcomeUnknownError, StorageError
 from elanus.model.channel import Position
 from elanus.testing.harness.standalone import Options, World
@@ -81,11 +81,11 @@ class Flaky:
         self.failing = False
         self.logs: list[FlakyLog] = []
 
-    def __call__(self, footing: Footing) -> Roles:
-        log = FlakyLog(footing.log, self.chance)
+    def __call__(self, context: ProcessContext) -> Roles:
+        log = FlakyLog(context.log, self.chance)
         log.failing = self.failing
         self.logs.append(log)
-        return Roles(replace(footing, log=log))
+        return Roles(replace(context, log=log))
 
     def set_failing(self, failing: bool) -> None:
         self.failing = failing
@@ -183,7 +183,7 @@ class Chaos:
             job.cancel()
         await self.world.kill()
         if power is not None:
-            self.world.ground.cut_power(power)  # type: ignore[union-attr]
+            self.world.backend.cut_power(power)  # type: ignore[union-attr]
         await self.world.start()
         self.up.set()
 
@@ -234,7 +234,7 @@ def test_nothing_acknowledged_is_lost_doubled_or_revived(seed: int) -> None:
     chaos(seed)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.apart
 @pytest.mark.parametrize("seed", [*range(3, 6), *range(1000, 1120)])
 def test_the_same_from_many_seeds(seed: int) -> None:

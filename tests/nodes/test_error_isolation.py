@@ -74,7 +74,7 @@ class Faults:
 
     def heard(self, world: World) -> None:
         """Faults are expected from now on, until the next start."""
-        tasks = world.process.doors.tasks
+        tasks = world.process.runtime.tasks
         assert isinstance(tasks, LoopTasks)
         tasks.on_fault = lambda name, error: self.reported.append(name)
 
@@ -148,7 +148,7 @@ STEPS: dict[str, tuple[Step, Step]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.drill)])
+@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.extended)])
 def test_an_error_at_any_place_of_a_definition_ends_that_alone(faults: Faults, stride: int) -> None:
     """What was defined is whole or not there, the same in memory and in the store, and everything goes on."""
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from elanus.base.errors import OverloadedError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.columns import Column
 from elanus.model.wal_records import WriteRecord
@@ -65,10 +65,10 @@ def test_a_write_that_finds_no_thread_is_refused_and_the_log_goes_on(monkeypatch
 
 
 def test_a_follower_misses_nothing_that_it_could_not_decode_at_once() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         store = MemoryObjectStore()
-        writer = await ObjectLog(doors, store).open(PCHANNEL, 1, ORIGIN, confirmed)
-        busy = replace(doors, compute=BusyCompute())
+        writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+        busy = replace(runtime, compute=BusyCompute())
         followed = Channel(busy, PCHANNEL, cast("Any", None), cast("Any", None), log_is_shared=True)
         following = Following(busy, followed, ObjectLog(busy, store).follow(PCHANNEL, ORIGIN), lambda: None)
         following.start()
@@ -86,14 +86,14 @@ def test_a_follower_misses_nothing_that_it_could_not_decode_at_once() -> None:
 
 
 def test_a_log_that_finds_no_thread_for_a_batch_is_opened_again() -> None:
-    async def main(doors: Doors) -> None:
-        writer = await FileLog(doors, "/wal").open(PCHANNEL, 1, ORIGIN, confirmed)
+    async def main(runtime: Runtime) -> None:
+        writer = await FileLog(runtime, "/wal").open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"first"])
         busy = BusyCompute()
         writer._compute = busy  # type: ignore
         await refused(writer.append([b"second"]), StorageError)
         await refused(writer.append([b"third"]), StorageError)
-        again = FileLog(doors, "/wal")
+        again = FileLog(runtime, "/wal")
         await again.open(PCHANNEL, 2, ORIGIN, confirmed)
         assert await everything(again) == [(Position(1, 0, 0), b"first")]
 

@@ -12,9 +12,9 @@ import msgspec
 import numpy as np
 import pytest
 
-from elanus.app.server.roles import Footing, MakeRoles, Roles
+from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import advance_replay, fetch_channel
 from elanus.meta.catalog import run as run_transaction
 from elanus.meta.manifests import Committed, Manifests, ShardEdit
@@ -33,7 +33,7 @@ from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.nodes.streaming.timestamp_allocator import Stamps
 from elanus.segment.sealed import SealedSegment
-from elanus.testing.harness.standalone import Options, VirtualGround, World
+from elanus.testing.harness.standalone import Options, VirtualBackend, World
 from elanus.wal.local.log import FileLog
 from tests.nodes.node_calls import Client, at, row, rows, run
 
@@ -249,7 +249,7 @@ class Stamping(StreamingNode):
 
     def _new_channel(self, pchannel: str) -> Any:
         owned = super()._new_channel(pchannel)
-        owned.channel.stamps = OneStampPerMillisecond(self._storage.doors.clock, self._coordinator)
+        owned.channel.stamps = OneStampPerMillisecond(self._storage.runtime.clock, self._coordinator)
         return owned
 
 
@@ -327,7 +327,7 @@ class Sweeping(Roles):
 
     def leader(self, *arguments: Any) -> Leader:
         leader = super().leader(*arguments)
-        leader.collector = Greedy(leader.ground, leader.guard, leader.channels.open_term)
+        leader.collector = Greedy(leader.context, leader.guard, leader.channels.open_term)
         return leader
 
 
@@ -357,10 +357,10 @@ class _UnsyncedFiles:
 class Unsynced(Roles):
     """The log acknowledges before its bytes are safe."""
 
-    def __init__(self, footing: Footing) -> None:
-        doors, lying = footing.doors, cast("Any", _UnsyncedFiles(footing.doors.files))
-        careless = Doors(doors.clock, doors.random, doors.tasks, doors.compute, lying)
-        super().__init__(replace(footing, log=FileLog(careless, f"{VirtualGround.folder}/wal")))
+    def __init__(self, context: ProcessContext) -> None:
+        runtime, lying = context.runtime, cast("Any", _UnsyncedFiles(context.runtime.files))
+        careless = Runtime(runtime.clock, runtime.random, runtime.tasks, runtime.compute, lying)
+        super().__init__(replace(context, log=FileLog(careless, f"{VirtualBackend.folder}/wal")))
 
 
 @pytest.mark.slow
@@ -414,7 +414,7 @@ def test_a_delete_dropped_from_the_manifest_too_early_is_noticed() -> None:
         process = world.process
         vchannel = (await world.meta.range(SHARDS))[0].key.removeprefix(SHARDS)
         edit = ShardEdit(vchannel, lambda manifest: msgspec.structs.replace(manifest, deletes=()))
-        done = await Manifests(process.doors, process.meta, process.objects).commit((edit,), (process.leader.guard,))
+        done = await Manifests(process.runtime, process.meta, process.objects).commit((edit,), (process.leader.guard,))
         assert isinstance(done, Committed)
 
     with pytest.raises(AssertionError, match="T7"):
@@ -435,7 +435,7 @@ def test_a_segment_committed_twice_is_noticed() -> None:
             return msgspec.structs.replace(manifest, segments=manifest.segments + copies)
 
         edit = ShardEdit(vchannel, twice)
-        await Manifests(process.doors, process.meta, process.objects).commit((edit,), (process.leader.guard,))
+        await Manifests(process.runtime, process.meta, process.objects).commit((edit,), (process.leader.guard,))
 
     with pytest.raises(AssertionError, match="T4"):
         run(scenario)

@@ -255,7 +255,7 @@ def test_every_level_sees_what_one_client_wrote(composed: Any, level: Consistenc
 
 def test_a_moment_to_come_is_waited_for_unless_it_is_far_ahead(composed: Any) -> None:
     async def scenario(world: World) -> None:
-        client, clock = Client(world), world.process.doors.clock
+        client, clock = Client(world), world.process.runtime.clock
         await client.create()
         await client.insert(rows(range(3)))
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from elanus.base.errors import CorruptedError, StorageError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.segment import FileRef
 from elanus.objects.cache import CachedObjectStore, CacheLimits, open_cache
 from elanus.objects.checksums import checksum, map_verified
@@ -46,14 +46,14 @@ class Counting(MemoryObjectStore):
             raise StorageError("the store is down")
 
 
-def play(folder: Path, scenario: Callable[[Doors], Awaitable[None]]) -> None:
+def play(folder: Path, scenario: Callable[[Runtime], Awaitable[None]]) -> None:
     async def main() -> None:
         failures: list[object] = []
-        doors = real_doors(lambda *failure: failures.append(failure))
+        runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            await scenario(doors)
+            await scenario(runtime)
         finally:
-            doors.close()
+            runtime.close()
         assert not failures
 
     asyncio.run(main())
@@ -62,8 +62,8 @@ def play(folder: Path, scenario: Callable[[Doors], Awaitable[None]]) -> None:
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 @pytest.mark.parametrize("limits", [SMALL, NO_MEMORY], ids=["small", "no-memory"])
 def test_case(case: Case, limits: CacheLimits, tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
-        await case(await open_cache(doors, MemoryObjectStore(), str(tmp_path / "cache"), limits))
+    async def scenario(runtime: Runtime) -> None:
+        await case(await open_cache(runtime, MemoryObjectStore(), str(tmp_path / "cache"), limits))
 
     play(tmp_path, scenario)
 
@@ -73,29 +73,29 @@ def copies(folder: Path) -> list[Path]:
 
 
 def test_an_object_is_fetched_once_however_many_ask(tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         data = bytes(range(256)) * 300
         await remote.put("a/b", data)
-        store = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         found = await asyncio.gather(*(store.map("a/b") for _ in range(10)))
         assert all(one == data for one in found) and remote.reads == 1
         remote.down = True
         assert await store.get("a/b") == data and await store.get_range("a/b", 5, 7) == data[5:12]
         ref = FileRef("a/b", len(data), checksum(data))
-        assert await map_verified(doors, store, ref) == data
+        assert await map_verified(runtime, store, ref) == data
         path = store.local_path("a/b")
-        assert path is not None and doors.files.read(path) == data
+        assert path is not None and runtime.files.read(path) == data
 
     play(tmp_path, scenario)
 
 
 def test_the_limit_holds_and_the_least_recently_used_goes(tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         for number in range(20):
             await remote.put(f"o{number}", bytes([number]) * 10_000)
-        store = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         held = await store.map("o0")
         for number in range(20):
             await store.map(f"o{number}")
@@ -113,11 +113,11 @@ def test_the_limit_holds_and_the_least_recently_used_goes(tmp_path: Path) -> Non
 
 
 def test_memory_has_a_limit_too(tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         for number in range(10):
             await remote.put(f"s{number}", bytes([number]) * 5_000)
-        store = await open_cache(doors, remote, str(tmp_path / "cache"), SMALL)
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), SMALL)
         for number in range(10):
             assert await store.get(f"s{number}") == bytes([number]) * 5_000
         assert copies(tmp_path) == [], "small objects stay in memory"
@@ -132,17 +132,17 @@ def reopened(tmp_path: Path, spoil: Callable[[], None]) -> tuple[int, CachedObje
     """Fill a cache, spoil its folder, and read everything through a new one; how often the remote store was asked."""
     found: list[tuple[int, CachedObjectStore]] = []
 
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         contents = {f"o{number}": bytes([number]) * 10_000 for number in range(5)}
         for key, data in contents.items():
             await remote.put(key, data)
-        first = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        first = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         for key in contents:
             await first.map(key)
         spoil()
         remote.reads = 0
-        second = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        second = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         for _ in range(2):
             for key, data in contents.items():
                 assert await second.map(key) == data
@@ -171,10 +171,10 @@ def test_damaged_cut_and_foreign_files_are_fetched_again(tmp_path: Path) -> None
 
 
 def test_a_folder_wiped_while_in_use_is_filled_again(tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         await remote.put("a", b"x" * 9_000)
-        store = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         for _ in range(3):
             assert await store.map("a") == b"x" * 9_000
             for path in copies(tmp_path):
@@ -186,10 +186,10 @@ def test_a_folder_wiped_while_in_use_is_filled_again(tmp_path: Path) -> None:
 
 
 def test_a_failed_fetch_leaves_nothing_behind(tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         await remote.put("a", b"x" * 9_000)
-        store = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         remote.down = True
         with pytest.raises(StorageError):
             await store.map("a")
@@ -206,25 +206,25 @@ def test_a_failed_fetch_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 def test_on_a_disk_that_is_full_objects_are_served_without_copies() -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         await remote.put("a", b"x" * 9_000)
-        store = await open_cache(doors, remote, "/cache", NO_MEMORY)
-        doors.files.capacity_bytes = 10  # type: ignore[attr-defined]
+        store = await open_cache(runtime, remote, "/cache", NO_MEMORY)
+        runtime.files.capacity_bytes = 10  # type: ignore[attr-defined]
         assert await store.map("a") == b"x" * 9_000
 
     virtual_time.run(scenario)
 
 
 def test_what_is_lent_stays_until_it_is_given_back(tmp_path: Path) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         refs = []
         for number in range(15):
             data = bytes([number]) * 10_000
             await remote.put(f"o{number}", data)
             refs.append(FileRef(f"o{number}", len(data), checksum(data)))
-        store = await open_cache(doors, remote, str(tmp_path / "cache"), NO_MEMORY)
+        store = await open_cache(runtime, remote, str(tmp_path / "cache"), NO_MEMORY)
         assert store.lent_bytes_max <= 100_000
         lent = [await store.lend(ref) for ref in refs[:9]]
         for ref in refs[9:]:

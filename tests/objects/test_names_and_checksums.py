@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError, InvariantError
 from elanus.base.limits import KIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.model.segment import FileRef
 from elanus.objects import paths
@@ -84,19 +84,19 @@ def test_checksum_is_crc32_of_the_whole(parts: list[bytes]) -> None:
 @pytest.mark.parametrize("size", [0, 10, 200 * KIB])
 @pytest.mark.parametrize("kind", ["memory", "fake disk"])
 def test_damage_is_named(kind: str, size: int) -> None:
-    async def scenario(doors: Doors) -> None:
-        store = MemoryObjectStore() if kind == "memory" else await open_posix(doors, "/objects")
+    async def scenario(runtime: Runtime) -> None:
+        store = MemoryObjectStore() if kind == "memory" else await open_posix(runtime, "/objects")
         data = bytes(n % 251 for n in range(size))
-        ref = await write_file(doors, store, "a/b.parquet", [data[:5], data[5:]])
+        ref = await write_file(runtime, store, "a/b.parquet", [data[:5], data[5:]])
         assert ref == FileRef("a/b.parquet", size, zlib.crc32(data))
-        assert await read_verified(doors, store, ref) == data
-        assert await map_verified(doors, store, ref) == data
+        assert await read_verified(runtime, store, ref) == data
+        assert await map_verified(runtime, store, ref) == data
         wrong = [FileRef(ref.key, size + 1, ref.checksum), FileRef(ref.key, size, ref.checksum ^ 1)]
         for bad in wrong:
-            for call in (read_verified(doors, store, bad), map_verified(doors, store, bad)):
+            for call in (read_verified(runtime, store, bad), map_verified(runtime, store, bad)):
                 with pytest.raises(CorruptedError, match=r"a/b\.parquet"):
                     await call
         with pytest.raises(ObjectNotFoundError, match="no/such"):
-            await read_verified(doors, store, FileRef("no/such", 1, 1))
+            await read_verified(runtime, store, FileRef("no/such", 1, 1))
 
     virtual_time.run(scenario)

@@ -17,9 +17,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import NoHardLinksError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.posix_files import PosixFiles
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectStore
@@ -46,17 +46,17 @@ def play(kind: str, folder: Path, scenario: Callable[[ObjectStore], Awaitable[No
     """Run the scenario on an empty store of that kind."""
 
     async def real() -> None:
-        doors = real_doors(lambda name, error: None)
-        used = replace(doors, files=Stick()) if kind == "stick" else doors
+        runtime = real_runtime(lambda name, error: None)
+        used = replace(runtime, files=Stick()) if kind == "stick" else runtime
         try:
             await scenario(await open_posix(used, str(folder / "objects")))
         finally:
-            doors.close()
+            runtime.close()
 
-    async def virtual(doors: Doors) -> None:
-        await scenario(await open_posix(doors, "/volume/objects"))
+    async def virtual(runtime: Runtime) -> None:
+        await scenario(await open_posix(runtime, "/volume/objects"))
 
-    async def memory(doors: Doors) -> None:
+    async def memory(runtime: Runtime) -> None:
         await scenario(MemoryObjectStore())
 
     if kind in ("posix", "stick"):
@@ -117,7 +117,7 @@ import asyncio, sys, time
 from dataclasses import replace
 from elanus.base.errors import NoHardLinksError
 from elanus.base.runtime.posix_files import PosixFiles
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectExistsError
 
@@ -131,8 +131,8 @@ class Stick(PosixFiles):
         raise NoHardLinksError("none")
 
 async def main():
-    doors = replace(real_doors(print), files=Stick())
-    store = await open_posix(doors, sys.argv[1], shared=True)
+    runtime = replace(real_runtime(print), files=Stick())
+    store = await open_posix(runtime, sys.argv[1], shared=True)
     print("ready", flush=True)
     sys.stdin.readline()
     for number in range(50):

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import DiskFullError, ElanusError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.posix import open_posix
 from elanus.objects.store import ObjectExistsError
 from elanus.testing.conformance.objects import contents
@@ -22,23 +22,23 @@ ROOT = "/volume/objects"
 PUTS = {"a/one": b"1" * 3000, "a/two.bin": b"2" * 10, "b/c/three": b"3" * 700, "four": b""}
 
 
-async def put_all(doors: Doors, answered: dict[str, bytes]) -> None:
+async def put_all(runtime: Runtime, answered: dict[str, bytes]) -> None:
     """Open and put everything, noting what was answered."""
-    store = await open_posix(doors, ROOT)
+    store = await open_posix(runtime, ROOT)
     for key, data in PUTS.items():
         await store.put(key, data)
         answered[key] = data
 
 
-def points_of(work: Callable[[Doors], Awaitable[None]]) -> int:
+def points_of(work: Callable[[Runtime], Awaitable[None]]) -> int:
     """How many points the work passes on a healthy disk; without hard links there are more."""
     disk = ForgettingDisk(hard_links=False)
     virtual_time.run(work, files=disk)
     return disk.points
 
 
-async def everything(doors: Doors) -> None:
-    await put_all(doors, {})
+async def everything(runtime: Runtime) -> None:
+    await put_all(runtime, {})
 
 
 POINTS = points_of(everything)
@@ -56,9 +56,9 @@ def test_power_cuts_lose_no_answered_put(at: int, seed: int, hard_links: bool) -
 
     answered: dict[str, bytes] = {}
 
-    async def before(doors: Doors) -> None:
+    async def before(runtime: Runtime) -> None:
         try:
-            await put_all(doors, answered)
+            await put_all(runtime, answered)
         except PowerCut:
             return
 
@@ -66,11 +66,11 @@ def test_power_cuts_lose_no_answered_put(at: int, seed: int, hard_links: bool) -
     virtual_time.run(before, files=disk)
     found_disk = disk.crash(seed)
 
-    async def after(doors: Doors) -> None:
-        store = await open_posix(doors, ROOT)
+    async def after(runtime: Runtime) -> None:
+        store = await open_posix(runtime, ROOT)
         found = await contents(store)
         assert answered.items() <= found.items() <= PUTS.items()
-        assert doors.files.list(f"{ROOT}/.temporary") == []
+        assert runtime.files.list(f"{ROOT}/.temporary") == []
         for key, data in PUTS.items():
             await store.put(key, data)
         assert await contents(store) == PUTS
@@ -92,9 +92,9 @@ def test_failures_are_told_and_end_writing(at: int, seed: int, full: bool, hard_
 
     answered: dict[str, bytes] = {}
 
-    async def before(doors: Doors) -> None:
+    async def before(runtime: Runtime) -> None:
         try:
-            store = await open_posix(doors, ROOT)
+            store = await open_posix(runtime, ROOT)
         except ElanusError:
             return
         failed = False
@@ -114,8 +114,8 @@ def test_failures_are_told_and_end_writing(at: int, seed: int, full: bool, hard_
     disk = ForgettingDisk(hook=fail, hard_links=hard_links)
     virtual_time.run(before, files=disk)
 
-    async def after(doors: Doors) -> None:
-        found = await contents(await open_posix(doors, ROOT))
+    async def after(runtime: Runtime) -> None:
+        found = await contents(await open_posix(runtime, ROOT))
         assert answered.items() <= found.items() <= PUTS.items()
 
     virtual_time.run(after, files=disk.crash(seed))
@@ -125,10 +125,10 @@ def test_folders_are_made_durable_by_each_process() -> None:
     """A folder may have been created just before a crash, its own name not yet durable: whoever puts into it first
     makes sure, before the object's name is answered for."""
 
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         for _ in range(2):
             seen.clear()
-            store = await open_posix(doors, ROOT)
+            store = await open_posix(runtime, ROOT)
             await store.put("a/b/c/d", b"")
             synced = [point.path for point in seen if point.verb == "sync_directory" and point.phase == "after"]
             assert {ROOT, f"{ROOT}/a", f"{ROOT}/a/b"} <= set(synced) and synced[-1] == f"{ROOT}/a/b/c"
@@ -143,8 +143,8 @@ def test_folders_are_made_durable_by_each_process() -> None:
 
 
 def test_a_full_disk_takes_smaller_objects() -> None:
-    async def scenario(doors: Doors) -> None:
-        store = await open_posix(doors, ROOT)
+    async def scenario(runtime: Runtime) -> None:
+        store = await open_posix(runtime, ROOT)
         await store.put("a", bytes(6000))
         with pytest.raises(DiskFullError):
             await store.put("b", bytes(6000))
@@ -160,15 +160,15 @@ def test_a_full_disk_takes_smaller_objects() -> None:
 def test_an_equal_put_answers_for_itself(seed: int) -> None:
     """Two writers of the same bytes race; the power fails after the first answer: the object is there."""
 
-    async def race(doors: Doors) -> None:
-        store = await open_posix(doors, ROOT)
+    async def race(runtime: Runtime) -> None:
+        store = await open_posix(runtime, ROOT)
         puts = [asyncio.ensure_future(store.put("a/b", b"same")) for _ in range(2)]
         await asyncio.wait(puts, return_when=asyncio.FIRST_COMPLETED)
         disks.append(disk.crash(seed))
         await asyncio.gather(*puts, return_exceptions=True)
 
-    async def look(doors: Doors) -> None:
-        store = await open_posix(doors, ROOT)
+    async def look(runtime: Runtime) -> None:
+        store = await open_posix(runtime, ROOT)
         assert await store.get("a/b") == b"same"
         with pytest.raises(ObjectExistsError):
             await store.put("a/b", b"other")
@@ -190,8 +190,8 @@ def test_after_a_failed_sync_nothing_is_put_and_the_owner_hears_once() -> None:
         if fails[0] and point.verb == "sync" and point.phase == "before":
             raise StorageError("sync failed")
 
-    async def scenario(doors: Doors) -> None:
-        store = await open_posix(doors, ROOT, told.append)
+    async def scenario(runtime: Runtime) -> None:
+        store = await open_posix(runtime, ROOT, told.append)
         await store.put("a", b"1")
         fails[0] = True
         with pytest.raises(StorageError, match="sync failed"):

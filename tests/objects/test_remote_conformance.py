@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from elanus.app.config.store_urls import StoreUrlError, open_objects, remote_location
 from elanus.base.errors import StorageError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.columns import Column
 from elanus.model.reads import Found
 from elanus.nodes.protocols.codec import encode
@@ -24,7 +24,7 @@ from elanus.nodes.protocols.spill import Spills, collect_expired
 from elanus.objects import paths
 from elanus.objects.conditional_put_check import UnsafeStoreError, probe
 from elanus.objects.memory import MemoryObjectStore
-from elanus.objects.remote import Location, StorePatience, open_remote
+from elanus.objects.remote import Location, StoreTimeouts, open_remote
 from elanus.objects.store import Content, ObjectExistsError, ObjectStore
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import (
@@ -59,10 +59,10 @@ STARTS: dict[str, Callable[[Path], Service]] = {
 prefixes = (f"test/number-{number}" for number in itertools.count())
 
 
-DRILLED = [pytest.param(name, marks=pytest.mark.drill) for name in ("minio", "radosgw")]
+EXTENDED = [pytest.param(name, marks=pytest.mark.extended) for name in ("minio", "radosgw")]
 
 
-@pytest.fixture(scope="module", params=["moto", "azurite", *DRILLED])
+@pytest.fixture(scope="module", params=["moto", "azurite", *EXTENDED])
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
     service = STARTS[request.param](tmp_path_factory.mktemp(request.param))
     yield service
@@ -83,23 +83,23 @@ def lists_below_objects(request: pytest.FixtureRequest) -> bool:
     return str(request.node.callspec.params["server"]) != "minio"
 
 
-def play(scenario: Callable[[Doors], Awaitable[None]]) -> None:
+def play(scenario: Callable[[Runtime], Awaitable[None]]) -> None:
     async def main() -> None:
         failures: list[object] = []
-        doors = real_doors(lambda *failure: failures.append(failure))
+        runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            await asyncio.wait_for(scenario(doors), 60)
+            await asyncio.wait_for(scenario(runtime), 60)
         finally:
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
         assert not failures, failures
 
     asyncio.run(main())
 
 
-async def opened(doors: Doors, url: str, patience: StorePatience | None = None) -> ObjectStore:
+async def opened(runtime: Runtime, url: str, patience: StoreTimeouts | None = None) -> ObjectStore:
     """The store, without the proof of it that `open_objects` wants: its many requests are a case of their own."""
-    return await open_remote(doors, await remote_location(doors, url, os.environ), patience)
+    return await open_remote(runtime, await remote_location(runtime, url, os.environ), patience)
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
@@ -107,8 +107,8 @@ def test_case(url: str, case: Case, lists_below_objects: bool) -> None:
     if case is an_object_may_be_named_as_a_folder_is and not lists_below_objects:
         pytest.skip("MinIO lists nothing below an object")
 
-    async def scenario(doors: Doors) -> None:
-        await case(await opened(doors, url))
+    async def scenario(runtime: Runtime) -> None:
+        await case(await opened(runtime, url))
 
     play(scenario)
 
@@ -117,8 +117,8 @@ def test_histories(url: str, lists_below_objects: bool) -> None:
     @settings(max_examples=8)
     @given(history=histories(nested=lists_below_objects), number=st.integers())
     def check(history: list[Step], number: int) -> None:
-        async def scenario(doors: Doors) -> None:
-            await check_history(await opened(doors, f"{url}/{next(prefixes)}"), history)
+        async def scenario(runtime: Runtime) -> None:
+            await check_history(await opened(runtime, f"{url}/{next(prefixes)}"), history)
 
         play(scenario)
 
@@ -128,8 +128,8 @@ def test_histories(url: str, lists_below_objects: bool) -> None:
 def test_a_server_that_is_stopped_for_a_while_loses_no_put(url: str, server: Service) -> None:
     """Paused with requests in flight: each is stored once, and says so."""
 
-    async def scenario(doors: Doors) -> None:
-        store = await opened(doors, url, StorePatience(attempt_s=2))
+    async def scenario(runtime: Runtime) -> None:
+        store = await opened(runtime, url, StoreTimeouts(attempt_s=2))
         calls = [asyncio.ensure_future(store.put(f"a/{number}", bytes([number]) * 100)) for number in range(40)]
         await asyncio.sleep(0.002)
         server.pause()
@@ -145,20 +145,20 @@ def test_a_server_that_is_stopped_for_a_while_loses_no_put(url: str, server: Ser
 
 
 def test_a_missing_bucket_is_told_at_once(url: str) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         with pytest.raises(StorageError):
-            await open_objects(doors, url.replace(BUCKET, "no-such-bucket"), os.environ)
+            await open_objects(runtime, url.replace(BUCKET, "no-such-bucket"), os.environ)
 
     play(scenario)
 
 
 # --- without a server -----------------------------------------------------------------------------------------------
 def test_a_silent_endpoint_is_given_up() -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         options: dict[str, object] = {"endpoint": "http://127.0.0.1:1", "region": "us-east-1"}
         options |= {"access_key_id": "a", "secret_access_key": "b", "client": {"allow_http": True}}
         location = Location(scheme="s3", bucket="b", options=options)
-        store = await open_remote(doors, location, StorePatience(attempt_s=0.5, calls_s=1))
+        store = await open_remote(runtime, location, StoreTimeouts(attempt_s=0.5, calls_s=1))
         calls = (store.get("a"), store.put("a", b""), store.list(""), store.stat("a"), store.delete("a"))
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
         assert all(isinstance(outcome, StorageError) for outcome in outcomes), outcomes
@@ -168,9 +168,9 @@ def test_a_silent_endpoint_is_given_up() -> None:
 
 @pytest.mark.parametrize("wrong", ["", "nonsense", "s3://", "ftp://a/b", "file://host/x", "file://"])
 def test_a_url_that_names_no_store_is_refused(wrong: str) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         with pytest.raises(StoreUrlError):
-            await open_objects(doors, wrong, {})
+            await open_objects(runtime, wrong, {})
 
     play(scenario)
 
@@ -196,7 +196,7 @@ class LookingFirst(MemoryObjectStore):
 
 @pytest.mark.parametrize("kind", [Overwriting, LookingFirst])
 def test_a_store_whose_names_are_taken_twice_is_refused(kind: type[ObjectStore]) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         with pytest.raises(UnsafeStoreError):
             await probe(kind(), "probe/x")
 
@@ -204,16 +204,16 @@ def test_a_store_whose_names_are_taken_twice_is_refused(kind: type[ObjectStore])
 
 
 def test_results_are_spilled_to_it_and_expire(url: str) -> None:
-    async def scenario(doors: Doors) -> None:
-        store = await open_objects(doors, url, os.environ)
-        spills = Spills(doors, store, reply_bytes_max=1024, ttl_s=0.5)
+    async def scenario(runtime: Runtime) -> None:
+        store = await open_objects(runtime, url, os.environ)
+        spills = Spills(runtime, store, reply_bytes_max=1024, ttl_s=0.5)
         found = Found(row_count=100_000, keys=Column(np.arange(100_000)), read_timestamp=7)
         received = await spills.received(await spills.sent(found))
         assert encode(received) == encode(found)
         lost = await spills.sent(found)
         assert lost.spilled is not None
-        await doors.clock.sleep(0.6)
-        await collect_expired(doors, store)
+        await runtime.clock.sleep(0.6)
+        await collect_expired(runtime, store)
         assert await store.list(paths.SPILL_PREFIX) == []
 
     play(scenario)

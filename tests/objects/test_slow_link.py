@@ -11,11 +11,11 @@ import pytest
 
 from elanus.base.errors import StorageError
 from elanus.base.limits import KIB, MIB
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN
 from elanus.objects import multipart, paths, remote
-from elanus.objects.remote import RemoteObjectStore, StorePatience, open_remote
+from elanus.objects.remote import RemoteObjectStore, StoreTimeouts, open_remote
 from elanus.objects.store import ObjectExistsError
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.objects import CASES, Case
@@ -25,7 +25,7 @@ from tests.objects.slow_s3 import SlowS3, slow_s3
 pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
 pytestmark = pytest.mark.slow
 
-PATIENCE = StorePatience(attempt_s=0.5, calls_s=1.0)
+PATIENCE = StoreTimeouts(attempt_s=0.5, calls_s=1.0)
 
 
 @pytest.fixture
@@ -34,16 +34,16 @@ def server() -> Iterator[SlowS3]:
         yield server
 
 
-def play(server: SlowS3, scenario: Callable[[Doors, RemoteObjectStore], Awaitable[None]]) -> None:
+def play(server: SlowS3, scenario: Callable[[Runtime, RemoteObjectStore], Awaitable[None]]) -> None:
     async def main() -> None:
         failures: list[object] = []
-        doors = real_doors(lambda *failure: failures.append(failure))
+        runtime = real_runtime(lambda *failure: failures.append(failure))
         try:
-            store = await open_remote(doors, server.location, PATIENCE)
-            await asyncio.wait_for(scenario(doors, store), 60)
+            store = await open_remote(runtime, server.location, PATIENCE)
+            await asyncio.wait_for(scenario(runtime, store), 60)
         finally:
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
         assert not failures, failures
 
     asyncio.run(main())
@@ -57,7 +57,7 @@ def test_a_slow_link_is_told_from_a_dead_one(server: SlowS3) -> None:
     """What takes longer than a dead server is waited for arrives all the same, if it moves."""
     data = content(3 * MIB)
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         await store.put("a", data)
         server.limit(bytes_per_s=2 * MIB)
         assert await store.get("a") == data
@@ -73,7 +73,7 @@ def test_a_slow_link_is_told_from_a_dead_one(server: SlowS3) -> None:
 def test_reads_that_share_a_link_do_not_starve_one_another(server: SlowS3) -> None:
     datas = [content(128 * KIB + number) for number in range(32)]
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         await asyncio.gather(*(store.put(f"a/{number}", data) for number, data in enumerate(datas)))
         server.limit(bytes_per_s=4 * MIB)
         assert await asyncio.gather(*(store.get(f"a/{number}") for number in range(32))) == datas
@@ -85,7 +85,7 @@ def test_puts_that_share_a_link_are_not_given_up(server: SlowS3) -> None:
     """One that is given up holds up the others all the same, and is sent once more."""
     datas = [content(256 * KIB + number) for number in range(12)]
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         server.limit(bytes_per_s=2 * MIB)
         await asyncio.gather(*(store.put(f"a/{number}", data) for number, data in enumerate(datas)))
         assert len(server.requests) == len(datas)
@@ -112,7 +112,7 @@ def test_the_pace_of_puts_is_learnt() -> None:
 def test_a_read_that_is_cut_goes_on_where_it_stopped(server: SlowS3, start: int, length: int | None) -> None:
     data = content(3 * MIB)
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         await store.put("a", data)
         server.limit(cut_bytes=512 * KIB)
         found = await (store.get("a") if length is None else store.get_range("a", start, length))
@@ -126,7 +126,7 @@ def test_a_read_that_is_cut_goes_on_where_it_stopped(server: SlowS3, start: int,
 def test_an_object_that_is_replaced_while_it_is_read_is_never_mixed(server: SlowS3) -> None:
     old, new = content(MIB), content(MIB + 1)
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         await store.put("a", old)
         server.limit(cut_bytes=512 * KIB)
         server.on_cut = lambda: server.objects.update({"p/a": new})
@@ -147,7 +147,7 @@ def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_case_over_a_link_that_is_cut(server: SlowS3, case: Case) -> None:
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         server.limit(cut_bytes=MIB)
         await case(store)
 
@@ -160,7 +160,7 @@ def test_a_large_put_that_is_cut_goes_in_parts(server: SlowS3, cuts: int) -> Non
     """Whole it never arrives, and a part that is cut is sent again alone. The name is still taken once."""
     data, other = content(3 * MIB), content(3 * MIB + 1)
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         cut_bytes = 512 * KIB if cuts > 4 else 128 * KIB
         server.limit(cut_bytes=cut_bytes, cuts=cuts)
         await store.put("a/large", [data[:MIB], data[MIB:]])
@@ -180,7 +180,7 @@ def test_a_large_put_that_is_cut_goes_in_parts(server: SlowS3, cuts: int) -> Non
 def test_a_store_that_copies_over_what_is_there_is_not_trusted_with_parts(server: SlowS3) -> None:
     data = content(MIB)
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         server.overwrites = True
         server.limit(cut_bytes=512 * KIB, cuts=3)
         await store.put("a", data)
@@ -192,7 +192,7 @@ def test_a_store_that_copies_over_what_is_there_is_not_trusted_with_parts(server
 
 @pytest.mark.usefixtures("small_parts")
 def test_the_log_is_never_sent_in_parts(server: SlowS3) -> None:
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         server.limit(cut_bytes=512 * KIB, cuts=3)
         await store.put(paths.log_slot("p", 1, 1), content(MIB))
         assert not any("uploads" in request for request in server.requests)
@@ -203,16 +203,16 @@ def test_the_log_is_never_sent_in_parts(server: SlowS3) -> None:
 def test_a_log_opens_over_a_slow_link(server: SlowS3) -> None:
     """The new owner reads ahead, many slots at once, which takes longer than one request may be silent."""
 
-    async def scenario(doors: Doors, store: RemoteObjectStore) -> None:
+    async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         async def confirm() -> None:
             return None
 
-        old = await ObjectLog(doors, store).open("p", 1, ORIGIN, confirm)
+        old = await ObjectLog(runtime, store).open("p", 1, ORIGIN, confirm)
         records = [content(MIB + number) for number in range(12)]
         for record in records:
             await old.append([record])
         server.limit(bytes_per_s=8 * MIB)
-        log = ObjectLog(doors, store)
+        log = ObjectLog(runtime, store)
         await log.open("p", 2, ORIGIN, confirm)
         assert [bytes(record) async for _, record in log.read("p", ORIGIN)] == records
 

@@ -1,4 +1,5 @@
-"""The limiter beside a dumb twin, which lets calls stand in line, and the law that whoever sets a limit relies on."""
+"""The limiter beside a dumb reference, which lets calls stand in line, and the law that whoever sets a limit relies
+on."""
 
 from __future__ import annotations
 
@@ -33,7 +34,7 @@ def test_the_limiter_decides_as_lines_do_and_keeps_its_law(seed: int) -> None:
     """Rates, amounts and times are sums of powers of two, so that both sides compute exactly."""
     chance = random.Random(seed)
     limits = [RateLimit(name, 2.0 ** chance.randint(-3, 5)) for name in ("cluster", "notes", "_default")]
-    limiter, twin, now_s = Limiter(), Lines(), 1000.0
+    limiter, reference, now_s = Limiter(), Lines(), 1000.0
     passed: list[tuple[float, float]] = []
     refused = 0
     for _ in range(400):
@@ -41,7 +42,7 @@ def test_the_limiter_decides_as_lines_do_and_keeps_its_law(seed: int) -> None:
         amount = float(chance.choice((1, 1, 2, 16)))
         over = limits[: chance.randint(1, 3)]
         refusal = limiter.take(over, amount, now_s)
-        assert refusal == twin.take(over, amount, now_s)
+        assert refusal == reference.take(over, amount, now_s)
         refused += refusal is not None
         if refusal is None:
             passed.append((now_s, amount))

@@ -12,7 +12,7 @@ import pytest
 from pymilvus import MilvusClient, MilvusException
 
 from elanus.nodes.coordinator.enforcement.disk_quotas import LOOK_S
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 REJECTED = "request is rejected by grpc RateLimiter middleware, please retry later: rate limit exceeded"
 DENIED = "quota exceeded[reason=access has been disabled by the administrator]"
@@ -24,15 +24,15 @@ LIMITS = {
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DrillServer]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
     flags = [part for name, value in LIMITS.items() for part in ("--set", f"quotas.{name}={value}")]
-    running = DrillServer(tmp_path_factory.mktemp("quotas") / "data", *flags).wait_ready()
+    running = LocalServer(tmp_path_factory.mktemp("quotas") / "data", *flags).wait_ready()
     yield running
     running.kill()
 
 
 @pytest.fixture(scope="module")
-def client(server: DrillServer) -> Iterator[MilvusClient]:
+def client(server: LocalServer) -> Iterator[MilvusClient]:
     connected = MilvusClient(server.uri)
     for name in ("busy", "idle"):
         connected.create_collection(name, dimension=2, consistency_level="Strong")
@@ -98,7 +98,7 @@ def test_a_full_collection_takes_no_more(client: MilvusClient) -> None:
     assert refused(client.insert, "full", {"id": 3, "vector": [0, 1]}, partition_name="roomy", code=9) == text
 
 
-def test_rest_goes_the_same_way(server: DrillServer, client: MilvusClient) -> None:
+def test_rest_goes_the_same_way(server: LocalServer, client: MilvusClient) -> None:
     client.alter_collection_properties("idle", {"collection.queryRate.max.qps": "0.01"})
     body = json.dumps({"collectionName": "idle", "filter": "id >= 0", "limit": 1}).encode()
     answers = []

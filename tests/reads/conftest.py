@@ -11,13 +11,13 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.reads.reference import ROW_COUNT, Rows, made_rows
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusClient]:
     folder: Path = tmp_path_factory.mktemp("reads")
-    server = DrillServer(folder / "data").wait_ready()
+    server = LocalServer(folder / "data").wait_ready()
     client = MilvusClient(server.uri)
     yield client
     client.close()

@@ -71,7 +71,8 @@ def cells(found: Column) -> list[Any]:
     return [value if has_value else None for value, has_value in zip(values, valid, strict=True)]
 
 
-# --- the twin -------------------------------------------------------------------------------------------------------
+# --- the reference
+# -------------------------------------------------------------------------------------------------------
 def plain_metric(one: Aggregate, rows: list[Row]) -> Any:
     values = [row[one.field_id] for row in rows if row[one.field_id] is not None] if one.field_id else rows
     if one.function == "count":
@@ -121,7 +122,7 @@ def plain_buckets(rows: list[Row], found: list[BoundLevel]) -> list[Any]:
 
 
 def nested(found: list[Buckets], parent_count: int) -> list[list[Any]]:
-    """For each parent its buckets, as the twin has them."""
+    """For each parent its buckets, as the reference has them."""
     if not found:
         return [[] for _ in range(parent_count)]
     level, *below = found

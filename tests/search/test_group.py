@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.reads import Boost, Boosting, Grouping, Hits, ShardRead, VectorQuery
@@ -108,8 +108,8 @@ def asked(grouping: Grouping, k: int, queries: list[float], **more: Any) -> Shar
 def search(segments: Sequence[GrowingSegment | SealedSegment], read: ShardRead) -> Hits:
     readers = [one.reader() if isinstance(one, GrowingSegment) else one for one in segments]
 
-    async def main(doors: Doors) -> Hits:
-        return await Execution(doors.compute, doors.random, 1).search(readers, read, SCHEMA, SEEN)
+    async def main(runtime: Runtime) -> Hits:
+        return await Execution(runtime.compute, runtime.random, 1).search(readers, read, SCHEMA, SEEN)
 
     return run(main)
 
@@ -236,9 +236,9 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
     rows = [{**base, "key": key, "at": 100.0 * (key % 3) + key / 1000, "number": key % 3} for key in range(9000)]
     looked_at, on_threads = [], list[str]()
 
-    async def main(doors: Doors) -> Hits:
-        execution = Execution(doors.compute, doors.random, 1)
-        plain, run_plainly = execution._nearest, doors.compute.run
+    async def main(runtime: Runtime) -> Hits:
+        execution = Execution(runtime.compute, runtime.random, 1)
+        plain, run_plainly = execution._nearest, runtime.compute.run
 
         async def noted(function: Any, *arguments: Any) -> Any:
             on_threads.append(getattr(function, "__name__", ""))
@@ -249,7 +249,7 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
             return await plain(one, k)
 
         execution._nearest = counted  # type: ignore[method-assign]
-        doors.compute.run = noted  # type: ignore[method-assign]
+        runtime.compute.run = noted  # type: ignore[method-assign]
         read = asked(GROUPINGS["number"], 10, [-1.0, 101.0, 250.0])
         return await execution.search([segment_of(rows).reader()], read, SCHEMA, SEEN)
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.index.columns.sparse import SparseVectors, packed_queries
 from elanus.index.compiled.postings import best_rows
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, B
@@ -67,8 +67,8 @@ def segments(metric: Metric) -> tuple[SealedSegment, ...]:
 
 
 def searched(metric: Metric, read: ShardRead) -> Hits:
-    async def main(doors: Doors) -> Hits:
-        return await Execution(doors.compute, doors.random, 2).search(segments(metric), read, SCHEMA, SEEN)
+    async def main(runtime: Runtime) -> Hits:
+        return await Execution(runtime.compute, runtime.random, 2).search(segments(metric), read, SCHEMA, SEEN)
 
     return run(main)
 
@@ -104,7 +104,7 @@ def test_segments_at_once_and_one_by_one(
         at_timestamp=9,
     )
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(best_rows, "soon", best_rows.twin)  # whose scores do not change when the kernel is compiled
+        patch.setattr(best_rows, "soon", best_rows.reference)  # whose scores do not change when the kernel is compiled
         with pytest.MonkeyPatch.context() as alone:
             alone.setattr(execute, "postings_of", lambda readers, vector: None)
             wanted = searched(metric, read)
@@ -124,8 +124,8 @@ def test_terms_are_counted_in_all_segments(monkeypatch: pytest.MonkeyPatch, at_o
     if not at_once:
         monkeypatch.setattr(bm25_stats, "INLINE_US_MAX", 0.0)
 
-    async def main(doors: Doors) -> Found:
-        execution = Execution(doors.compute, doors.random, 2)
+    async def main(runtime: Runtime) -> Found:
+        execution = Execution(runtime.compute, runtime.random, 2)
         return await execution.query(segments(Metric.BM25), read, SCHEMA, SEEN)
 
     found = run(main).terms

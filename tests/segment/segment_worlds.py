@@ -1,4 +1,4 @@
-"""Segments for the tests, and their dumb twin."""
+"""Segments for the tests, and their dumb reference."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def sealed_of(data: SegmentData, schema: CollectionSchema, segment_id: int, part
     return SealedSegment(entry, schema, HeldFile(ScalarFile(memoryview(files.scalars), "s")), vectors)
 
 
-class TwinRow(NamedTuple):
+class ReferenceRow(NamedTuple):
     """A row as written."""
 
     key: int
@@ -74,7 +74,7 @@ class TwinRow(NamedTuple):
     partition_id: int
 
 
-class TwinDelete(NamedTuple):
+class ReferenceDelete(NamedTuple):
     """A delete of one key."""
 
     key: int
@@ -82,14 +82,14 @@ class TwinDelete(NamedTuple):
     partition_id: int
 
 
-class Twin:
+class Reference:
     """All rows and deletes, and the rule."""
 
     def __init__(self) -> None:
-        self.rows: list[TwinRow] = []
-        self.deletes: list[TwinDelete] = []
+        self.rows: list[ReferenceRow] = []
+        self.deletes: list[ReferenceDelete] = []
 
-    def alive(self, at: int, partition_id: int | None = None) -> list[TwinRow]:
+    def alive(self, at: int, partition_id: int | None = None) -> list[ReferenceRow]:
         return sorted(
             row
             for row in self.rows

@@ -1,5 +1,5 @@
 """Files that come and go while segments are read: whoever reads finds what was written, the limit holds, and all work
-ends. Each rule of `segment.shelf` is a switch whose breaking is found."""
+ends. Each rule of `segment.file_cache` is a switch whose breaking is found."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from elanus.base.errors import StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import AwayError, NearFile, Shelf, ShelvedFiles
+from elanus.segment.cache.file_cache import AwayError, FileCache, NearFile, ShelvedFiles
 from elanus.testing.fakes.virtual_time import Deadlock, run
 
 SEGMENTS, FILES, LIMIT = 8, 3, 1000
@@ -63,13 +63,13 @@ class Reader:
             assert checksum(bytes(data)) == ref.checksum, f"{ref.key} left while it was read"
 
 
-async def world(doors: Doors, seed: int, kind: type[Shelf], largest: int) -> Lending:
+async def world(runtime: Runtime, seed: int, kind: type[FileCache], largest: int) -> Lending:
     chance = random.Random(seed)
     store = Lending()
-    shelf = kind(doors, store)
+    file_cache = kind(runtime, store)
     segments = []
     for number in range(SEGMENTS):
-        files = ShelvedFiles(shelf, number % 3)
+        files = ShelvedFiles(file_cache, number % 3)
         segments.append(files)
         for place in range(FILES):
             data = bytes([1 + number]) * chance.randint(1, largest)
@@ -88,7 +88,7 @@ async def world(doors: Doors, seed: int, kind: type[Shelf], largest: int) -> Len
     await asyncio.gather(*(work() for _ in range(WORKERS)))
     for files in segments:
         files.drop(files.all)
-    assert store.lent == {} and shelf.near_bytes == 0
+    assert store.lent == {} and file_cache.near_bytes == 0
     return store
 
 
@@ -98,17 +98,17 @@ async def opened(data: memoryview) -> memoryview:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_readers_find_what_was_written_and_the_limit_holds(seed: int) -> None:
-    store = run(lambda doors: bounded(world(doors, seed, Shelf, LIMIT // FILES)), seed)
+    store = run(lambda runtime: bounded(world(runtime, seed, FileCache, LIMIT // FILES)), seed)
     assert store.most <= LIMIT
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_segment_larger_than_the_limit_is_read_alone(seed: int) -> None:
-    store = run(lambda doors: bounded(world(doors, seed, Shelf, LIMIT)), seed)
+    store = run(lambda runtime: bounded(world(runtime, seed, FileCache, LIMIT)), seed)
     assert store.most <= FILES * LIMIT
 
 
-class Hasty(Shelf):
+class Hasty(FileCache):
     """Rule 1: takes a file's room while it is read."""
 
     def _remove(self, file: NearFile[Any]) -> None:
@@ -117,7 +117,7 @@ class Hasty(Shelf):
         file.files.works = works
 
 
-class Clinging(Shelf):
+class Clinging(FileCache):
     """Rule 2: what has missed a file keeps its segment while it waits for room."""
 
     def end(self, files: ShelvedFiles, going: Any) -> None:
@@ -125,7 +125,7 @@ class Clinging(Shelf):
             super().end(files, going)
 
 
-class Loose(Shelf):
+class Loose(FileCache):
     """Rule 3: a file may leave as soon as it is here."""
 
     async def bring(self, files: ShelvedFiles, wanted: Any, **named: Any) -> Any:
@@ -138,7 +138,7 @@ class Loose(Shelf):
         return going
 
 
-class Jostling(Shelf):
+class Jostling(FileCache):
     """Rule 4: two make room at once, each for itself."""
 
     async def _make_room(self, wanted: Any) -> None:
@@ -148,7 +148,7 @@ class Jostling(Shelf):
         await self._line.acquire()
 
 
-class Refusing(Shelf):
+class Refusing(FileCache):
     """Rule 5: waits for ever for what is more than the limit."""
 
     async def _make_room(self, wanted: Any) -> None:
@@ -158,12 +158,12 @@ class Refusing(Shelf):
 
 
 @pytest.mark.parametrize("kind", [Hasty, Clinging, Loose, Jostling, Refusing])
-def test_a_rule_switched_off_is_found(kind: type[Shelf]) -> None:
+def test_a_rule_switched_off_is_found(kind: type[FileCache]) -> None:
     def fails(seed: int) -> bool:
         try:
-            store = run(lambda doors: bounded(world(doors, seed, kind, LIMIT // FILES)), seed)
+            store = run(lambda runtime: bounded(world(runtime, seed, kind, LIMIT // FILES)), seed)
             assert store.most <= LIMIT
-            run(lambda doors: bounded(world(doors, seed, kind, LIMIT)), seed)
+            run(lambda runtime: bounded(world(runtime, seed, kind, LIMIT)), seed)
         except (AssertionError, Deadlock, TimeoutError, KeyError):
             return True
         return False
@@ -178,8 +178,8 @@ async def bounded(playing: Any) -> Any:
 
 
 def test_what_was_asked_for_and_is_away_says_so() -> None:
-    async def scenario(doors: Doors) -> None:
-        files = ShelvedFiles(Shelf(doors, MemoryObjectStore()), 1)
+    async def scenario(runtime: Runtime) -> None:
+        files = ShelvedFiles(FileCache(runtime, MemoryObjectStore()), 1)
         file = files.add(FileRef("a", 1, 0), opened)
         with pytest.raises(AwayError, match="a is away"):
             file.get()
@@ -197,8 +197,8 @@ def test_what_a_file_was_opened_as_ends_with_its_segment(kind: type[MemoryObject
         def __init__(self, files: ShelvedFiles) -> None:
             self.files = files
 
-    async def come_and_gone(doors: Doors, store: MemoryObjectStore) -> weakref.ref[Opened]:
-        files = ShelvedFiles(Shelf(doors, store), 1)
+    async def come_and_gone(runtime: Runtime, store: MemoryObjectStore) -> weakref.ref[Opened]:
+        files = ShelvedFiles(FileCache(runtime, store), 1)
 
         async def opened_with_files(data: memoryview) -> Opened:
             return Opened(files)
@@ -209,10 +209,10 @@ def test_what_a_file_was_opened_as_ends_with_its_segment(kind: type[MemoryObject
         files.drop(files.all)
         return held
 
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         store = kind()
         await store.put("a", b"abc")
-        held = await come_and_gone(doors, store)
+        held = await come_and_gone(runtime, store)
         await asyncio.sleep(1)
         assert held() is None
 
@@ -225,11 +225,11 @@ def test_what_a_file_was_opened_as_ends_with_its_segment(kind: type[MemoryObject
 
 @pytest.mark.parametrize("kind", [Lending, MemoryObjectStore])
 def test_a_file_that_is_asked_for_while_its_segment_goes_leaves_again(kind: type[MemoryObjectStore]) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         store = kind()
         await store.put("a", b"abc")
-        shelf = Shelf(doors, store)
-        files = ShelvedFiles(shelf, 1)
+        file_cache = FileCache(runtime, store)
+        files = ShelvedFiles(file_cache, 1)
         file = files.add(FileRef("a", 3, checksum(b"abc")), opened)
 
         async def work() -> bytes:
@@ -238,7 +238,7 @@ def test_a_file_that_is_asked_for_while_its_segment_goes_leaves_again(kind: type
             return bytes(file.get())
 
         assert await files.read(work) == b"abc"
-        assert shelf.near_bytes == 0
+        assert file_cache.near_bytes == 0
 
     run(scenario)
 
@@ -248,8 +248,8 @@ def test_a_loan_that_fails_is_not_given_back() -> None:
         async def lend(self, file: FileRef) -> memoryview:
             raise StorageError("no answer")
 
-    async def scenario(doors: Doors) -> None:
-        files = ShelvedFiles(Shelf(doors, Refusing()), 1)
+    async def scenario(runtime: Runtime) -> None:
+        files = ShelvedFiles(FileCache(runtime, Refusing()), 1)
         file = files.add(FileRef("a", 3, 0), opened)
 
         async def work() -> memoryview:
@@ -257,17 +257,17 @@ def test_a_loan_that_fails_is_not_given_back() -> None:
 
         with pytest.raises(StorageError):
             await files.read(work)
-        assert files.shelf.near_bytes == 0
+        assert files.file_cache.near_bytes == 0
 
     run(scenario)
 
 
 def test_a_file_that_cannot_be_opened_fails_whoever_waits_and_takes_no_room() -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         store = Lending()
         await store.put("a", b"abc")
-        shelf = Shelf(doors, store)
-        files = ShelvedFiles(shelf, 1)
+        file_cache = FileCache(runtime, store)
+        files = ShelvedFiles(file_cache, 1)
 
         async def refuse(data: memoryview) -> memoryview:
             raise ValueError("not such a file")
@@ -279,7 +279,7 @@ def test_a_file_that_cannot_be_opened_fails_whoever_waits_and_takes_no_room() ->
 
         found = await asyncio.gather(*(files.read(work) for _ in range(3)), return_exceptions=True)
         assert [type(one) for one in found] == [ValueError] * 3
-        assert shelf.near_bytes == 0 and not store.lent
+        assert file_cache.near_bytes == 0 and not store.lent
         file.open = opened
         assert bytes(await files.read(work)) == b"abc"
 

@@ -18,7 +18,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType, Metric
 from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import Visibility
-from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, twin_best, twin_scores
+from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
 from tests.segment.segment_worlds import deletes_of, keys_of, position
 
 DIMENSION = 32
@@ -94,11 +94,11 @@ def test_a_search_sees_through_it_what_a_scan_sees(
     mask = None if keep is None else RowMask.of(keep)
     queries = values_of(20, 999)
     found = search_planned(index, vectors, VectorSearch(queries, k, metric), mask)
-    scores = twin_scores(vectors.values, queries, metric)
+    scores = reference_scores(vectors.values, queries, metric)
     assert_well_formed(found, scores, k, metric, keep)
     passing = len(vectors) if mask is None else mask.count
     assert ((found.rows >= 0).sum(axis=1) == min(k, passing)).all()
-    assert recall_by_score(found, scores, twin_best(scores, k, metric, keep), metric) >= 0.95
+    assert recall_by_score(found, scores, reference_best(scores, k, metric, keep), metric) >= 0.95
 
 
 @pytest.mark.parametrize("metric", METRICS)
@@ -110,13 +110,13 @@ def test_itself_finds_old_and_new_rows_for_one_query_and_for_many(metric: Metric
     grown.append(4)
     index, vectors, queries = grown.segment.reader().index(101), grown.vectors(), values_of(30, 5)
     assert isinstance(index, InterimIndex)
-    scores = twin_scores(vectors.values, queries, metric)
+    scores = reference_scores(vectors.values, queries, metric)
     rows = np.arange(len(vectors))
     for keep in (None, rows < 2000, rows >= 2000, rows % 7 == 0, rows < 0, rows == 2999):
         mask = None if keep is None else RowMask.of(keep)
         found = index.search(queries, K, mask, {})
         assert_well_formed(found, scores, K, metric, keep)
-        assert recall_by_score(found, scores, twin_best(scores, K, metric, keep), metric) >= 0.95
+        assert recall_by_score(found, scores, reference_best(scores, K, metric, keep), metric) >= 0.95
 
 
 def test_an_older_reader_does_without_a_newer_head() -> None:

@@ -18,7 +18,16 @@ from elanus.segment.merge import sealed_rows
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 from elanus.testing.fakes.virtual_time import SeededRandom
-from tests.segment.segment_worlds import Twin, TwinDelete, TwinRow, batch_of, deletes_of, position, schema_of, sealed_of
+from tests.segment.segment_worlds import (
+    Reference,
+    ReferenceDelete,
+    ReferenceRow,
+    batch_of,
+    deletes_of,
+    position,
+    schema_of,
+    sealed_of,
+)
 from tests.support.seeded_random import short_lists
 
 PLAIN = schema_of(strings=False)
@@ -49,13 +58,13 @@ STEPS = st.lists(
 
 
 class World:
-    """One growing segment, what was flushed from it, and the twin; timestamps are 10, 20, 30 …"""
+    """One growing segment, what was flushed from it, and the reference; timestamps are 10, 20, 30 …"""
 
     def __init__(self) -> None:
         self.masking = Masking(MaskCache(), SeededRandom(5))
         self.growing = GrowingSegment(1, SCHEMA)
         self.sealed: list[SealedSegment] = []
-        self.twin = Twin()
+        self.reference = Reference()
         self.end = 0
         self.expire_before = 0
 
@@ -64,13 +73,13 @@ class World:
         at = position(self.end)
         if kind == "insert":
             self.growing.append(batch_of(argument, False), np.full(len(argument), 1), self.end, at)
-            self.twin.rows += [TwinRow(key, self.end, 1) for key in argument]
+            self.reference.rows += [ReferenceRow(key, self.end, 1) for key in argument]
         elif kind == "delete":
             deletes = deletes_of(argument, self.end, 0, False)
             self.growing.apply_deletes(deletes)
             for segment in self.sealed:
                 segment.apply_deletes(deletes, at)
-            self.twin.deletes += [TwinDelete(key, self.end, 0) for key in argument]
+            self.reference.deletes += [ReferenceDelete(key, self.end, 0) for key in argument]
         elif kind == "flush":
             data = sealed_rows([self.growing.reader()], 1, SCHEMA, self.end, 0)
             if data is not None:
@@ -113,7 +122,7 @@ def test_kept_masks_never_hide_a_change(steps: list[tuple[str, Any]]) -> None:
     for kind, argument in steps:
         world.step(kind, argument)
         for at in (world.end + 5, argument if kind == "back" else world.end + 5):
-            alive = [row.key for row in world.twin.alive(at) if row.timestamp >= world.expire_before]
+            alive = [row.key for row in world.reference.alive(at) if row.timestamp >= world.expire_before]
             for text, passes in FILTERS.items():
                 expected = sorted(key for key in alive if passes(key))
                 assert world.found(text, at) == expected

@@ -23,9 +23,9 @@ from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.sealed import SealedSegment
 from tests.segment.segment_worlds import (
     VECTOR,
-    Twin,
-    TwinDelete,
-    TwinRow,
+    Reference,
+    ReferenceDelete,
+    ReferenceRow,
     batch_of,
     deletes_of,
     position,
@@ -46,13 +46,13 @@ RECORDS = st.lists(
 
 
 class Written:
-    """One growing segment, its twin, and the deletes by position; timestamps are 10, 20, 30 …"""
+    """One growing segment, its reference, and the deletes by position; timestamps are 10, 20, 30 …"""
 
     def __init__(self, records: list[Any], strings: bool) -> None:
         self.strings = strings
         self.schema = schema_of(strings)
         self.segment = GrowingSegment(1, self.schema)
-        self.twin = Twin()
+        self.reference = Reference()
         self.log = DeleteLog()
         self.end = 0
         for record in records:
@@ -65,14 +65,16 @@ class Written:
             deletes = deletes_of(keys, self.end, partition_id, self.strings)
             self.segment.apply_deletes(deletes)
             self.log.add(at, deletes)
-            self.twin.deletes += [TwinDelete(key, self.end, partition_id) for key in keys]
+            self.reference.deletes += [ReferenceDelete(key, self.end, partition_id) for key in keys]
         if kind != "delete":
             partitions = np.full(len(keys), partition_id)
             self.segment.append(batch_of(keys, self.strings), partitions, self.end, at)
-            self.twin.rows += [TwinRow(key, self.end, partition_id) for key in keys]
+            self.reference.rows += [ReferenceRow(key, self.end, partition_id) for key in keys]
 
 
-def seen(reader: SegmentReader, at: int, partition_id: int | None = None, *, of: int | None = None) -> list[TwinRow]:
+def seen(
+    reader: SegmentReader, at: int, partition_id: int | None = None, *, of: int | None = None
+) -> list[ReferenceRow]:
     """What a read at `at` sees; `of` is the partition of a sealed segment."""
     if reader.row_count == 0:
         return []
@@ -83,7 +85,7 @@ def seen(reader: SegmentReader, at: int, partition_id: int | None = None, *, of:
     keys = raw.tolist() if isinstance(raw, np.ndarray) else [int(key[1:]) for key in raw.to_pylist()]
     growing: Any = reader
     partitions = [of] * reader.row_count if of is not None else growing.segment.partition_ids(reader.row_count)
-    found = [TwinRow(keys[row], int(reader.timestamps[row]), int(partitions[row])) for row in rows]
+    found = [ReferenceRow(keys[row], int(reader.timestamps[row]), int(partitions[row])) for row in rows]
     if of is not None and partition_id not in (None, of):
         return []
     return sorted(found)
@@ -95,8 +97,8 @@ def test_a_growing_segment_sees_what_the_rule_says(records: list[Any], strings: 
     written = Written(records, strings)
     reader = written.segment.reader()
     for at in range(0, written.end + 11, 5):
-        assert seen(reader, at) == written.twin.alive(at)
-        assert seen(reader, at, 1) == written.twin.alive(at, 1)
+        assert seen(reader, at) == written.reference.alive(at)
+        assert seen(reader, at, 1) == written.reference.alive(at, 1)
 
 
 @pytest.mark.slow
@@ -104,7 +106,7 @@ def test_a_growing_segment_sees_what_the_rule_says(records: list[Any], strings: 
 def test_a_reader_is_not_changed_by_what_comes_later(before: list[Any], after: list[Any], strings: bool) -> None:
     written = Written(before, strings)
     reader, end = written.segment.reader(), written.end
-    expected = [written.twin.alive(at) for at in range(0, end + 1, 5)]
+    expected = [written.reference.alive(at) for at in range(0, end + 1, 5)]
     for record in after:
         written.write(*record)
     assert [seen(reader, at) for at in range(0, end + 1, 5)] == expected
@@ -126,10 +128,10 @@ def test_sealed_rows_with_later_deletes_see_what_the_rule_says(
             or not ((one.deleted_at > through) & (one.deleted_at < TIMESTAMP_MAX)).any()
         )
     segments = {part: sealed_of(one, written.schema, part, part) for part, one in data.items() if one is not None}
-    rows = list(written.twin.rows)
+    rows = list(written.reference.rows)
     for record in later:
         written.write(*record)
-    written.twin.rows = rows
+    written.reference.rows = rows
     deletes = written.log.between(position(through), position(written.end))
     for segment in segments.values():
         if deletes is not None:
@@ -139,7 +141,7 @@ def test_sealed_rows_with_later_deletes_see_what_the_rule_says(
         assert segment.deletes_through == position(written.end)
     for at in range(0, written.end + 11, 5):
         found = sorted(row for part, one in segments.items() for row in seen(one, at, of=part))
-        assert found == written.twin.alive(at)
+        assert found == written.reference.alive(at)
 
 
 @pytest.mark.slow
@@ -165,7 +167,7 @@ def test_merged_segments_see_what_the_rule_says_from_the_purge_on(
         copies = [merged.copied(places) for places in shares]
     found = [sealed_of(data, written.schema, 9 + n, 1) for n, data in enumerate(copies)]
     for at in range(purge_before, written.end + 11, 5):
-        assert sorted(row for segment in found for row in seen(segment, at, of=1)) == written.twin.alive(at, 1)
+        assert sorted(row for segment in found for row in seen(segment, at, of=1)) == written.reference.alive(at, 1)
 
 
 @pytest.mark.slow
@@ -178,7 +180,7 @@ def test_rows_that_outlived_their_time_are_left_out(records: list[Any], strings:
     merged = merged_rows([sealed_of(data, written.schema, 1, 1)], written.schema, 0, expire_before)
     stamps = [] if merged is None else merged.timestamps.tolist()
     assert sorted(stamps) == sorted(
-        row.timestamp for row in written.twin.rows if row.partition_id == 1 and row.timestamp >= expire_before
+        row.timestamp for row in written.reference.rows if row.partition_id == 1 and row.timestamp >= expire_before
     )
 
 
@@ -218,10 +220,10 @@ def test_rows_that_stay_where_they_lie_are_written_as_copies_are(
 def test_the_delete_log_gives_ranges_of_positions(records: list[Any], after: int, through: int) -> None:
     written = Written(records, False)
     found = written.log.between(position(after), position(through))
-    expected = [one.timestamp for one in written.twin.deletes if after < one.timestamp <= through]
+    expected = [one.timestamp for one in written.reference.deletes if after < one.timestamp <= through]
     assert ([] if found is None else found.timestamps.tolist()) == expected
     written.log.drop_through(position(after))
-    assert written.log.count == sum(one.timestamp > after for one in written.twin.deletes)
+    assert written.log.count == sum(one.timestamp > after for one in written.reference.deletes)
 
 
 def test_deletes_are_joined_in_order() -> None:

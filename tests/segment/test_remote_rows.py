@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from elanus.base.errors import CorruptedError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import checksum
 from elanus.objects.memory import MemoryObjectStore
-from elanus.segment.cache.file_cache import Shelf, ShelvedFiles
+from elanus.segment.cache.file_cache import FileCache, ShelvedFiles
 from elanus.segment.cache.remote_rows import PIECE_BYTES, FarRows, FarRowsError, KeptPieces
 from elanus.testing.fakes.virtual_time import run
 
@@ -36,9 +36,9 @@ async def stored(kept: KeptPieces, damage: int = -1) -> FarRows:
 
 @given(st.lists(st.lists(st.integers(0, len(VALUES) - 1), max_size=30), min_size=1, max_size=5), st.integers(0, 3))
 def test_rows_come_as_they_are_stored(asked: list[list[int]], kept_pieces: int) -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         far = await stored(KeptPieces(kept_pieces * PIECE_BYTES))
-        files = ShelvedFiles(Shelf(doors, MemoryObjectStore()), 1)
+        files = ShelvedFiles(FileCache(runtime, MemoryObjectStore()), 1)
 
         async def take(rows: list[int]) -> np.ndarray:
             return far.take(np.array(rows, np.int64))
@@ -51,7 +51,7 @@ def test_rows_come_as_they_are_stored(asked: list[list[int]], kept_pieces: int) 
 
 
 def test_a_damaged_piece_is_never_read() -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         far = await stored(KeptPieces(), damage=len(HEAD) + 5)
         with pytest.raises(FarRowsError) as away:
             far.take(np.array([0, 699]))

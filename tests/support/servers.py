@@ -37,7 +37,7 @@ class StartRefusedError(Exception):
     """The server ended before it answered: exit code, what it said."""
 
 
-class DrillServer:
+class LocalServer:
     """`elanus serve` on a folder; on port 0 unless the flags say otherwise. It is forked from a process that has loaded
     the command, unless it is to start `anew`, as a user's does, or behind the `prefix` of another command."""
 
@@ -66,7 +66,7 @@ class DrillServer:
         self.announcement = ""
         self.address = ""
 
-    def wait_ready(self) -> DrillServer:
+    def wait_ready(self) -> LocalServer:
         """Until it has told its address."""
         assert self.process.stdout is not None
         self.announcement = self.process.stdout.readline().strip()
@@ -129,12 +129,12 @@ def elanus(*words: str) -> subprocess.CompletedProcess[str]:
 _start_helper = embedded.start_helper
 
 
-def start_helper(folder: str, runtime: str, verdict: int) -> None:
+def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
     """In place of the one of `elanus.app.embedded`: forked likewise."""
     if forked.serves(os.environ):
-        forked.Forked([forked.HELPER, folder, runtime], verdict, os.environ).stdout.close()
+        forked.Forked([forked.HELPER, folder, socket_dir], verdict, os.environ).stdout.close()
     else:
-        _start_helper(folder, runtime, verdict)
+        _start_helper(folder, socket_dir, verdict)
 
 
 def unhurried(said: str) -> str:

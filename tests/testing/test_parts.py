@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
@@ -25,25 +25,25 @@ class Counted(Parts):
     def __init__(self) -> None:
         self.made: list[str] = []
 
-    async def objects(self, doors: Doors, folder: str, on_failure: Any) -> ObjectStore:
+    async def objects(self, runtime: Runtime, folder: str, on_failure: Any) -> ObjectStore:
         self.made.append("objects")
-        return await super().objects(doors, folder, on_failure)
+        return await super().objects(runtime, folder, on_failure)
 
-    def log(self, doors: Doors, folder: str, options: Options) -> Log:
+    def log(self, runtime: Runtime, folder: str, options: Options) -> Log:
         self.made.append("log")
-        return super().log(doors, folder, options)
+        return super().log(runtime, folder, options)
 
     def streaming(self, *arguments: Any) -> StreamingNode:
         self.made.append("streaming")
         return StreamingNode(*arguments)
 
-    def query(self, doors: Doors, objects: ObjectStore, execution: Execution) -> QueryNode:
+    def query(self, runtime: Runtime, objects: ObjectStore, execution: Execution) -> QueryNode:
         self.made.append("query")
-        return QueryNode(doors, objects, execution)
+        return QueryNode(runtime, objects, execution)
 
-    def data(self, doors: Doors, objects: ObjectStore) -> DataNode:
+    def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
         self.made.append("data")
-        return DataNode(doors, objects, 1)
+        return DataNode(runtime, objects, 1)
 
     def leader(self, leader: Leader) -> Leader:
         self.made.append("leader")

@@ -1,4 +1,4 @@
-"""Filters by words against a dumb twin that looks at every text and every choice of words."""
+"""Filters by words against a dumb reference that looks at every text and every choice of words."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_the_loop_finds_the_phrases_of_its_twin(texts: list[str], wanted: list[s
     counts, begins, places = (np.array(column) for column in zip(*spans, strict=True))
     asked = Asked(begins, begins + counts, places, slop)
     arguments = (Stands(occurrences.texts, occurrences.positions), asked, len(texts))
-    assert texts_with_phrase.compiled(*arguments).tolist() == texts_with_phrase.twin(*arguments).tolist()
+    assert texts_with_phrase.compiled(*arguments).tolist() == texts_with_phrase.reference(*arguments).tolist()
 
 
 def index_of(texts: pa.Array) -> ScalarIndex:

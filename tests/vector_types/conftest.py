@@ -8,14 +8,14 @@ from collections.abc import Iterator
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 
 @pytest.fixture(scope="session")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusClient]:
     """Connected to it."""
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
-    server = DrillServer(tmp_path_factory.mktemp("vectors") / "data").wait_ready()
+    server = LocalServer(tmp_path_factory.mktemp("vectors") / "data").wait_ready()
     connected = MilvusClient(server.uri)
     try:
         yield connected

@@ -1,6 +1,6 @@
 """Vectors of every type as pymilvus takes them, and what each metric says of two of them, computed plainly.
 
-Rows are made of small integers and quarters, which every storage type holds exactly: a twin needs no tolerance for
+Rows are made of small integers and quarters, which every storage type holds exactly: a reference needs no tolerance for
 rounding on the way in.
 """
 

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from pymilvus import MilvusClient
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 from tests.vector_types.reference import KINDS, nearest
 from tests.vector_types.test_served import Compared, as_sent, created, rows_of
 
@@ -20,7 +20,7 @@ SHOWN_S_MAX = 30.0
 
 @pytest.mark.slow
 def test_every_type_outlives_a_killed_server(tmp_path: Path) -> None:
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     worlds = {}
     for name, kind in KINDS.items():
@@ -34,7 +34,7 @@ def test_every_type_outlives_a_killed_server(tmp_path: Path) -> None:
         worlds[name].rows = {key: row for key, row in (flushed | logged).items() if key not in (1, 90)}
     client.close()
     server.kill()
-    server = DrillServer(tmp_path / "data").wait_ready()
+    server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     try:
         for name, world in worlds.items():
@@ -92,7 +92,7 @@ def as_integers(described: dict[str, Any]) -> dict[str, Any]:
 
 
 def found_share(world: Compared) -> float:
-    """Share of hits as good as the twin's tenth."""
+    """Share of hits as good as the reference's tenth."""
     found = world.client.search("near", list(map(world.asked, world.queries)), limit=10)
     shares = []
     for query, hits in zip(world.queries, found, strict=True):

@@ -1,5 +1,5 @@
 """Every vector type through pymilvus and a real server: growing, flushed, compacted, filtered, in ranges, null;
-each answer against the plain twin."""
+each answer against the plain reference."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def are_close(got: Sequence[float], wanted: Sequence[float | None]) -> bool:
 
 
 class Compared:
-    """Searches of one collection beside its twin."""
+    """Searches of one collection beside its reference."""
 
     def __init__(self, client: MilvusClient, name: str, kind: VectorKind, metric: str) -> None:
         self.client, self.name, self.kind, self.metric = client, name, kind, metric

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.store import ObjectStore
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
@@ -18,11 +18,11 @@ from elanus.wal.object_store.log import ObjectLog
 class MemoryHarness:
     """One shared memory log; a process that dies leaves it as it is."""
 
-    def __init__(self, doors: Doors, pause_s: float = 0.0) -> None:
+    def __init__(self, runtime: Runtime, pause_s: float = 0.0) -> None:
         async def pause() -> None:
-            await doors.clock.sleep(pause_s)
+            await runtime.clock.sleep(pause_s)
 
-        self.log = MemoryLog(doors.tasks, pause)
+        self.log = MemoryLog(runtime.tasks, pause)
 
     async def restart(self) -> None:
         return
@@ -31,46 +31,46 @@ class MemoryHarness:
 class FileHarness:
     """A file log; a process that dies leaves its files as they are seen, synced or not."""
 
-    def __init__(self, doors: Doors, folder: str, file_bytes_max: int) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, folder: str, file_bytes_max: int) -> None:
+        self._runtime = runtime
         self._folder = folder
         self._file_bytes_max = file_bytes_max
         self.log = self._new()
 
     async def restart(self) -> None:
-        if isinstance(self._doors.files, ForgettingDisk):
-            self._doors.files.restart()
+        if isinstance(self._runtime.files, ForgettingDisk):
+            self._runtime.files.restart()
         self.log = self._new()
 
     def _new(self) -> FileLog:
-        return FileLog(self._doors, self._folder, file_bytes_max=self._file_bytes_max)
+        return FileLog(self._runtime, self._folder, file_bytes_max=self._file_bytes_max)
 
 
 class ObjectHarness:
     """A log on an object store; a process that dies leaves the objects."""
 
-    def __init__(self, doors: Doors, store: ObjectStore) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
+        self._runtime = runtime
         self._store = store
-        self.log = ObjectLog(doors, store)
+        self.log = ObjectLog(runtime, store)
 
     async def restart(self) -> None:
-        self.log = ObjectLog(self._doors, self._store)
+        self.log = ObjectLog(self._runtime, self._store)
 
 
 class BrokerHarness:
     """A log on a broker; a process that dies leaves the topics, and what it had sent may still arrive."""
 
-    def __init__(self, doors: Doors, connect: Callable[[], Broker]) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, connect: Callable[[], Broker]) -> None:
+        self._runtime = runtime
         self._connect = connect
-        self.log = BrokerLog(doors, connect())
+        self.log = BrokerLog(runtime, connect())
 
     async def restart(self) -> None:
-        self.log = BrokerLog(self._doors, self._connect())
+        self.log = BrokerLog(self._runtime, self._connect())
 
 
-def hostile_harness(doors: Doors, trouble: Trouble) -> BrokerHarness:
+def hostile_harness(runtime: Runtime, trouble: Trouble) -> BrokerHarness:
     """On a broker in memory."""
     topics: StoredTopics = {}
-    return BrokerHarness(doors, lambda: HostileBroker(doors, topics, trouble))
+    return BrokerHarness(runtime, lambda: HostileBroker(runtime, topics, trouble))

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from elanus.base.errors import CorruptedError, ElanusError, FencedError, StorageError
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.wal import PCHANNEL, everything
 from elanus.testing.fakes.virtual_time import run
 from elanus.wal.log import LogWriter, SharedLog, TruncatedError
 
-Connect: TypeAlias = Callable[[Doors], SharedLog]
+Connect: TypeAlias = Callable[[Runtime], SharedLog]
 """The log as one more process has it."""
 
 
@@ -21,7 +21,7 @@ Connect: TypeAlias = Callable[[Doors], SharedLog]
 class World:
     """The meta store's record of one pchannel, and what everybody was told."""
 
-    doors: Doors
+    runtime: Runtime
     connect: Connect
     term: int = 0
     replay_from: Position = ORIGIN
@@ -40,16 +40,16 @@ class World:
     async def own(self) -> None:
         """A new owner: take a term, open, replay, append, flush and truncate until fenced."""
         self.term += 1
-        term, log = self.term, self.connect(self.doors)
-        await self.doors.clock.sleep(self.doors.random.uniform() * 0.5)
+        term, log = self.term, self.connect(self.runtime)
+        await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.5)
         if self.term != term:
             return
         replay_from = self.replay_from
         covered = set(self.covered)
-        await self.doors.clock.sleep(self.doors.random.uniform() * 0.5)
+        await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.5)
 
         async def confirm() -> None:
-            await self.doors.clock.sleep(self.doors.random.uniform() * 0.2)
+            await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.2)
             if self.term != term:
                 raise FencedError("superseded")
 
@@ -76,8 +76,8 @@ class World:
     async def _serve(self, log: SharedLog, writer: LogWriter, known: set[Position]) -> None:
         jobs: list[Job] = []
         for round_number in range(12):
-            jobs += [self.doors.tasks.spawn(self._append(writer, known), name="append") for _ in range(3)]
-            await self.doors.clock.sleep(self.doors.random.uniform() * 0.1)
+            jobs += [self.runtime.tasks.spawn(self._append(writer, known), name="append") for _ in range(3)]
+            await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.1)
             if round_number % 4 == 3 and known and self.term == writer.term:
                 position = max(known)
                 if position > self.replay_from:
@@ -107,7 +107,7 @@ class World:
 
     async def follow(self, reads: int) -> None:
         """Strong reads at a follower: evidence asked after an acknowledgement covers it."""
-        log, done = self.connect(self.doors), 0
+        log, done = self.connect(self.runtime), 0
         while done < reads:
             follower, known = log.follow(PCHANNEL, self.replay_from), set(self.covered)
             try:
@@ -119,7 +119,7 @@ class World:
                             known.add(position)
                     assert wanted <= known, f"a Strong read missed {sorted(wanted - known)}"
                     done += 1
-                    await self.doors.clock.sleep(0.05)
+                    await self.runtime.clock.sleep(0.05)
             except TruncatedError:
                 continue
             except StorageError:
@@ -128,14 +128,14 @@ class World:
                 await follower.close()
 
 
-async def live(doors: Doors, connect: Connect, every_s: float = 3.0) -> World:
+async def live(runtime: Runtime, connect: Connect, every_s: float = 3.0) -> World:
     """Six owners, each up to `every_s` after the one before, and two followers."""
-    world = World(doors, connect)
-    followers = [doors.tasks.spawn(world.follow(30), name="follower") for _ in range(2)]
+    world = World(runtime, connect)
+    followers = [runtime.tasks.spawn(world.follow(30), name="follower") for _ in range(2)]
     owners = []
     for _ in range(6):
-        owners.append(doors.tasks.spawn(world.own(), name="owner"))
-        await doors.clock.sleep(doors.random.uniform() * every_s)
+        owners.append(runtime.tasks.spawn(world.own(), name="owner"))
+        await runtime.clock.sleep(runtime.random.uniform() * every_s)
     for job in (*owners, *followers):
         await job.wait()
     return world
@@ -143,7 +143,7 @@ async def live(doors: Doors, connect: Connect, every_s: float = 3.0) -> World:
 
 def play(seed: int, connect: Connect) -> World:
     """A world in virtual time."""
-    return run(lambda doors: live(doors, connect), seed)
+    return run(lambda runtime: live(runtime, connect), seed)
 
 
 def goes_wrong(connect: Callable[[], Connect], seeds: Iterable[int] = range(60)) -> bool:

@@ -1,4 +1,4 @@
-"""The rule of the log on a broker, against its literal twin, and the messages that it is computed from."""
+"""The rule of the log on a broker, against its literal reference, and the messages that it is computed from."""
 
 from __future__ import annotations
 

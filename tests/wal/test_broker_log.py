@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
 from elanus.wal.mq.fencing import Claim, Standing
 from elanus.wal.mq.log import BrokerLog
@@ -21,9 +21,9 @@ def hostile(copies: float, losses: float) -> Connect:
     """Processes with links of different speeds to one broker."""
     topics: StoredTopics = {}
 
-    def connect(doors: Doors) -> BrokerLog:
-        delay_s = (0.003, 0.02, 0.6)[doors.random.below(3)]
-        return BrokerLog(doors, HostileBroker(doors, topics, Trouble(copies, losses, delay_s), MESSAGE_BYTES_MAX))
+    def connect(runtime: Runtime) -> BrokerLog:
+        delay_s = (0.003, 0.02, 0.6)[runtime.random.below(3)]
+        return BrokerLog(runtime, HostileBroker(runtime, topics, Trouble(copies, losses, delay_s), MESSAGE_BYTES_MAX))
 
     return connect
 

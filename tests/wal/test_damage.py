@@ -9,7 +9,7 @@ from copy import deepcopy
 import pytest
 
 from elanus.base.errors import CorruptedError, DiskFullError, OutcomeUnknownError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events, discard
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.wal import PCHANNEL, Entry, confirmed, entries, everything
@@ -23,8 +23,8 @@ BATCHES = [[b"first", b"batch"], [b"second"], [b"third" * 5], [b"the last one", 
 
 
 def with_log(disk: ForgettingDisk, work: Callable[[FileLog], Awaitable[None]], file_bytes_max: int = 1 << 20) -> None:
-    async def main(doors: Doors) -> None:
-        await work(FileLog(doors, ROOT, file_bytes_max=file_bytes_max))
+    async def main(runtime: Runtime) -> None:
+        await work(FileLog(runtime, ROOT, file_bytes_max=file_bytes_max))
 
     run(main, files=disk)
 
@@ -189,8 +189,8 @@ def test_what_was_cut_is_told() -> None:
     disk.cut(path, disk.size(path) - 1)
     events = Events(lambda: 5, sink=discard)
 
-    async def main(doors: Doors) -> None:
-        writer = await FileLog(doors, ROOT, events=events).open(PCHANNEL, 2, ORIGIN, confirmed)
+    async def main(runtime: Runtime) -> None:
+        writer = await FileLog(runtime, ROOT, events=events).open(PCHANNEL, 2, ORIGIN, confirmed)
         assert writer.report.cut_file == path
 
     run(main, files=disk)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 
 from elanus.base.errors import DiskFullError, ElanusError, FencedError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.cases import case_name, raises
 from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, confirmed, entries, everything
@@ -32,8 +32,8 @@ class FedHarness(FileHarness):
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_it_is_a_log(case: Case) -> None:
-    async def main(doors: Doors) -> None:
-        await case(FedHarness(doors, "/store/wal", 300))
+    async def main(runtime: Runtime) -> None:
+        await case(FedHarness(runtime, "/store/wal", 300))
 
     run(main)
 
@@ -52,8 +52,8 @@ def test_followers_of_every_speed_miss_nothing(
     expected = entries(1, batches)
     seen: dict[str, list[tuple[Position, bytes]]] = {"a": [], "b": [], "c": []}
 
-    async def main(doors: Doors) -> None:
-        log: FedLog = FedHarness(doors, "/store/wal", 1000).log
+    async def main(runtime: Runtime) -> None:
+        log: FedLog = FedHarness(runtime, "/store/wal", 1000).log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
 
         async def append(batch: list[bytes]) -> None:
@@ -63,7 +63,7 @@ def test_followers_of_every_speed_miss_nothing(
         async def read(name: str) -> None:
             after = seen[name][-1][0] if seen[name] else ORIGIN
             for at, data in await log.next(name, PCHANNEL, after):
-                seen[name].append((at, bytes(await data.read(doors) if isinstance(data, StoredRecord) else data)))
+                seen[name].append((at, bytes(await data.read(runtime) if isinstance(data, StoredRecord) else data)))
 
         left = iter(batches)
         for who, count in steps:
@@ -87,8 +87,8 @@ def test_followers_of_every_speed_miss_nothing(
 
 
 def test_the_log_keeps_what_a_follower_lacks_until_he_leaves() -> None:
-    async def main(doors: Doors) -> None:
-        log: FedLog = FedHarness(doors, "/store/wal", 300).log
+    async def main(runtime: Runtime) -> None:
+        log: FedLog = FedHarness(runtime, "/store/wal", 300).log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         first = await writer.append([bytes(200)])
         waiting = asyncio.ensure_future(log.next("slow", PCHANNEL, ORIGIN))
@@ -114,8 +114,8 @@ def test_the_log_keeps_what_a_follower_lacks_until_he_leaves() -> None:
 
 @pytest.mark.parametrize("verb", ["create", "append", "sync"])
 def test_records_are_read_once_when_the_next_file_could_not_be_made(verb: str) -> None:
-    async def main(doors: Doors) -> None:
-        harness = FedHarness(doors, "/store/wal", 300)
+    async def main(runtime: Runtime) -> None:
+        harness = FedHarness(runtime, "/store/wal", 300)
         writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
         batches = [[bytes([number]) * 100] for number in range(3)]
         for batch in batches:
@@ -125,18 +125,18 @@ def test_records_are_read_once_when_the_next_file_could_not_be_made(verb: str) -
             if point.verb == verb:
                 raise DiskFullError("no room")
 
-        assert isinstance(doors.files, ForgettingDisk)
-        doors.files.hook = fail
+        assert isinstance(runtime.files, ForgettingDisk)
+        runtime.files.hook = fail
         await raises(ElanusError, writer.append([bytes(300)]))
-        doors.files.hook = None
+        runtime.files.hook = None
         assert await everything(harness.log) == entries(1, batches)
 
     run(main)
 
 
 def test_what_an_opening_finds_is_told_once_it_is_applied() -> None:
-    async def main(doors: Doors) -> None:
-        harness = FedHarness(doors, "/store/wal", 300)
+    async def main(runtime: Runtime) -> None:
+        harness = FedHarness(runtime, "/store/wal", 300)
         log: FedLog = harness.log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         first = await writer.append([b"applied"])

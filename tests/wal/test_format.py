@@ -12,7 +12,7 @@ from zlib import crc32
 
 import pytest
 
-from elanus.base.runtime.interfaces import Doors, Files
+from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.wal import PCHANNEL, confirmed, entries, everything, refused
 from elanus.testing.fakes.disk import ForgettingDisk
@@ -28,13 +28,13 @@ FIRST = [[b"one", b"", b"three"], [bytes(range(256))], [b"last of the first term
 SECOND = [[b"second term"], [b"x" * 200, b"y" * 33]]
 
 
-async def write_example(doors: Doors) -> None:
+async def write_example(runtime: Runtime) -> None:
     """Term 1 rolls and is killed; term 2 never serves; term 3 copies the tail, appends, and closes."""
-    log = FileLog(doors, ROOT, file_bytes_max=500)
+    log = FileLog(runtime, ROOT, file_bytes_max=500)
     first = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
     for batch in FIRST:
         await first.append(batch)
-    log = FileLog(doors, ROOT)
+    log = FileLog(runtime, ROOT)
     with pytest.raises(Exception, match="higher term"):
         await log.open(PCHANNEL, 2, ORIGIN, refused)
     third = await log.open(PCHANNEL, 3, ORIGIN, confirmed)
@@ -56,10 +56,10 @@ def stored(version: int) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_stored_log_opens(version: int) -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         for name, data in stored(version).items():
-            put(doors.files, f"{ROOT}/{PCHANNEL}/{name}", data)
-        log = FileLog(doors, ROOT)
+            put(runtime.files, f"{ROOT}/{PCHANNEL}/{name}", data)
+        log = FileLog(runtime, ROOT)
         writer = await log.open(PCHANNEL, 4, Position(1, 1, 0), confirmed)
         assert writer.end == Position(3, 1, 1)
         assert await everything(log, Position(1, 0, 2)) == [*entries(1, FIRST)[3:], *entries(3, SECOND)]
@@ -85,10 +85,10 @@ def test_a_newer_version_is_refused_by_name() -> None:
     assert identity is not None
     struct.pack_into("<I", changed, 8, crc32(changed[12:96], identity.seed(PCHANNEL)))
 
-    async def main(doors: Doors) -> None:
-        put(doors.files, f"{ROOT}/{PCHANNEL}/{name}", bytes(changed))
+    async def main(runtime: Runtime) -> None:
+        put(runtime.files, f"{ROOT}/{PCHANNEL}/{name}", bytes(changed))
         with pytest.raises(FormatError, match=name):
-            await FileLog(doors, ROOT).open(PCHANNEL, 9, ORIGIN, confirmed)
+            await FileLog(runtime, ROOT).open(PCHANNEL, 9, ORIGIN, confirmed)
 
     run(main)
 

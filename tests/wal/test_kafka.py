@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from elanus.base.errors import StorageError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN
 from elanus.testing.conformance import wal_follower
 from elanus.testing.conformance.cases import case_name
@@ -27,16 +27,16 @@ pytestmark = pytest.mark.broker("ELANUS_KAFKA")
 SERVERS = os.environ.get("ELANUS_KAFKA", "")
 
 
-def on_kafka(story: Callable[[Doors, Callable[[], KafkaBroker]], Awaitable[None]]) -> None:
+def on_kafka(story: Callable[[Runtime, Callable[[], KafkaBroker]], Awaitable[None]]) -> None:
     """Run a story with topics of its own."""
     failures: list[object] = []
 
     async def main() -> None:
-        doors = real_doors(lambda *failure: failures.append(failure))
-        location = KafkaLocation(servers=SERVERS, prefix=f"test-{doors.random.token()}")
-        await story(doors, lambda: KafkaBroker(doors, location))
-        await doors.stop_tasks()
-        doors.close()
+        runtime = real_runtime(lambda *failure: failures.append(failure))
+        location = KafkaLocation(servers=SERVERS, prefix=f"test-{runtime.random.token()}")
+        await story(runtime, lambda: KafkaBroker(runtime, location))
+        await runtime.stop_tasks()
+        runtime.close()
 
     asyncio.run(main())
     assert not failures
@@ -44,16 +44,16 @@ def on_kafka(story: Callable[[Doors, Callable[[], KafkaBroker]], Awaitable[None]
 
 @pytest.mark.parametrize("case", [*CASES, *wal_follower.CASES], ids=case_name)
 def test_the_log_suite(case: Case) -> None:
-    async def story(doors: Doors, connect: Callable[[], KafkaBroker]) -> None:
-        await case(BrokerHarness(doors, connect))
+    async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
+        await case(BrokerHarness(runtime, connect))
 
     on_kafka(story)
 
 
 def test_nothing_acknowledged_is_lost_between_overlapping_owners() -> None:
-    async def story(doors: Doors, connect: Callable[[], KafkaBroker]) -> None:
+    async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
         # Time is real here, and an open may take seconds on a busy machine.
-        world = await live(doors, lambda doors: BrokerLog(doors, connect()), every_s=8.0)
+        world = await live(runtime, lambda runtime: BrokerLog(runtime, connect()), every_s=8.0)
         assert len(world.acked) > 30, "the world did some work"
 
     on_kafka(story)
@@ -72,13 +72,13 @@ async def set_topic(broker: KafkaBroker, name: str, value: str) -> None:
 def test_large_records_go_in_parts(message_bytes_max: int) -> None:
     """At Kafka's default limit, and below what its client puts into one request."""
 
-    async def story(doors: Doors, connect: Callable[[], KafkaBroker]) -> None:
+    async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
         await set_topic(connect(), "max.message.bytes", str(message_bytes_max))
-        log = BrokerLog(doors, connect())
+        log = BrokerLog(runtime, connect())
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         batches = [[os.urandom(size)] for size in (message_bytes_max, 10 * message_bytes_max, 1)]
         await asyncio.gather(*map(writer.append, batches))
-        again = BrokerLog(doors, connect())
+        again = BrokerLog(runtime, connect())
         await again.open(PCHANNEL, 2, ORIGIN, confirmed)
         assert await everything(again) == entries(1, batches)
 
@@ -86,10 +86,10 @@ def test_large_records_go_in_parts(message_bytes_max: int) -> None:
 
 
 def test_a_topic_that_may_forget_is_refused() -> None:
-    async def story(doors: Doors, connect: Callable[[], KafkaBroker]) -> None:
+    async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
         await set_topic(connect(), "retention.ms", "1000")
         with pytest.raises(UnsafeTopicError, match=r"retention.ms=-1 \(now 1000\)"):
-            await BrokerLog(doors, connect()).open(PCHANNEL, 1, ORIGIN, confirmed)
+            await BrokerLog(runtime, connect()).open(PCHANNEL, 1, ORIGIN, confirmed)
 
     on_kafka(story)
 
@@ -97,11 +97,11 @@ def test_a_topic_that_may_forget_is_refused() -> None:
 def test_nobody_at_the_address() -> None:
     """A port that this test holds, and does not listen on."""
 
-    async def story(doors: Doors, _: Callable[[], KafkaBroker]) -> None:
+    async def story(runtime: Runtime, _: Callable[[], KafkaBroker]) -> None:
         with socket.socket() as held:
             held.bind(("127.0.0.1", 0))
             location = KafkaLocation(servers=f"127.0.0.1:{held.getsockname()[1]}", prefix="x")
             with pytest.raises(StorageError, match=location.servers):
-                await KafkaBroker(doors, location, call_within_s=1.0).topic("p")
+                await KafkaBroker(runtime, location, call_within_s=1.0).topic("p")
 
     on_kafka(story)

@@ -9,21 +9,21 @@ from pathlib import Path
 
 import pytest
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.wal import PCHANNEL, confirmed, everything
 from elanus.wal.local.log import FileLog
 
 WRITER = """
 import asyncio, os, sys
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN
 from elanus.testing.conformance.wal import PCHANNEL, confirmed
 from elanus.wal.local.log import FileLog
 
 async def main(folder, term):
-    doors = real_doors(lambda name, error: os._exit(9))
-    writer = await FileLog(doors, folder, file_bytes_max=20_000).open(PCHANNEL, term, ORIGIN, confirmed)
+    runtime = real_runtime(lambda name, error: os._exit(9))
+    writer = await FileLog(runtime, folder, file_bytes_max=20_000).open(PCHANNEL, term, ORIGIN, confirmed)
 
     async def one():
         number = 0
@@ -55,11 +55,11 @@ def test_a_killed_process_keeps_its_word(tmp_path: Path) -> None:
                 promised[Position(of_term, sequence)] = b"%d" % number * 50
 
     async def main() -> None:
-        doors = real_doors(lambda name, error: None)
-        log = FileLog(doors, str(tmp_path))
+        runtime = real_runtime(lambda name, error: None)
+        log = FileLog(runtime, str(tmp_path))
         await log.open(PCHANNEL, 3, ORIGIN, confirmed)
         found = dict(await everything(log))
-        doors.close()
+        runtime.close()
         assert len(promised) >= 600
         assert {position: found.get(position) for position in promised} == promised
         for position in found:

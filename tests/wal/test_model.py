@@ -27,7 +27,7 @@ def test_all_rules_together_hold(bounds: object) -> None:
     assert (broken, steps) == ("", []) and count > 1000
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("bounds", [*model.CHECKED, model.Bounds()], ids=str)
 def test_all_rules_together_hold_within_wider_bounds(bounds: object) -> None:
     assert model.explore(model.Rules(), bounds)[1] == ""

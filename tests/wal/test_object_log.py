@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from elanus.base.errors import CorruptedError, FencedError, OutcomeUnknownError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
 from elanus.objects.memory import MemoryObjectStore
@@ -27,9 +27,9 @@ def faulty(trouble: float) -> Connect:
     """Processes with links of different speeds to one store."""
     shared = MemoryObjectStore()
 
-    def connect(doors: Doors) -> ObjectLog:
-        delay_s = (0.003, 0.02, 0.6)[doors.random.below(3)]
-        return ObjectLog(doors, FaultyObjectStore(doors, shared, trouble, delay_s))
+    def connect(runtime: Runtime) -> ObjectLog:
+        delay_s = (0.003, 0.02, 0.6)[runtime.random.below(3)]
+        return ObjectLog(runtime, FaultyObjectStore(runtime, shared, trouble, delay_s))
 
     return connect
 
@@ -68,18 +68,18 @@ def test_names_that_are_taken_twice_are_caught(monkeypatch: pytest.MonkeyPatch) 
 
 
 # --- single stories -------------------------------------------------------------------------------------------------
-def scenario(story: Callable[[Doors, MemoryObjectStore], Awaitable[None]]) -> None:
-    async def main(doors: Doors) -> None:
-        await story(doors, MemoryObjectStore())
+def scenario(story: Callable[[Runtime, MemoryObjectStore], Awaitable[None]]) -> None:
+    async def main(runtime: Runtime) -> None:
+        await story(runtime, MemoryObjectStore())
 
     run(main)
 
 
 def test_what_is_stored_behind_a_fence_is_neither_acknowledged_nor_read() -> None:
-    async def story(doors: Doors, store: MemoryObjectStore) -> None:
-        old = await ObjectLog(doors, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+    async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
+        old = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
         await old.append([b"a"])
-        new = ObjectLog(doors, store)
+        new = ObjectLog(runtime, store)
         await new.open(PCHANNEL, 2, ORIGIN, confirmed)
         late = [asyncio.ensure_future(old.append([bytes([number])])) for number in range(5)]
         for answer in await asyncio.gather(*late, return_exceptions=True):
@@ -111,12 +111,12 @@ def test_a_busy_owner_is_fenced_in_the_end() -> None:
                         self.writer = None
             await super().put(key, data)  # type: ignore[arg-type]
 
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         store = Racing()
-        old = await ObjectLog(doors, store).open(PCHANNEL, 1, ORIGIN, confirmed)
+        old = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
         await old.append([b"first"])
         store.writer = old
-        log = ObjectLog(doors, store)
+        log = ObjectLog(runtime, store)
         writer = await log.open(PCHANNEL, 2, ORIGIN, confirmed)
         assert 3 < store.lost <= (SLOTS_IN_FLIGHT_MAX + 3) * SLOT_STRIDE
         assert len(await everything(log)) == 1 + store.lost - (store.writer is None)
@@ -126,22 +126,22 @@ def test_a_busy_owner_is_fenced_in_the_end() -> None:
 
 
 def test_an_append_survives_an_outage_and_gives_up_after_its_patience() -> None:
-    async def main(doors: Doors) -> None:
-        store = FaultyObjectStore(doors, MemoryObjectStore(), 0.0)
+    async def main(runtime: Runtime) -> None:
+        store = FaultyObjectStore(runtime, MemoryObjectStore(), 0.0)
 
         class Refusing(FaultyObjectStore):
             async def put(self, key: str, data: object) -> None:
                 raise StorageError("no")
 
-        log = ObjectLog(doors, store)
+        log = ObjectLog(runtime, store)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         store.stopped = True
         flying = [asyncio.ensure_future(writer.append([bytes([number])])) for number in range(10)]
-        await doors.clock.sleep(30)
+        await runtime.clock.sleep(30)
         assert not any(one.done() for one in flying)
         store.stopped = False
         await asyncio.gather(*flying)
-        store.put = Refusing(doors, MemoryObjectStore(), 0).put  # type: ignore[method-assign]
+        store.put = Refusing(runtime, MemoryObjectStore(), 0).put  # type: ignore[method-assign]
         flying = [asyncio.ensure_future(writer.append([b"late"])) for _ in range(10)]
         answers = await asyncio.gather(*flying, return_exceptions=True)
         kinds = [type(answer) for answer in answers]
@@ -153,8 +153,8 @@ def test_an_append_survives_an_outage_and_gives_up_after_its_patience() -> None:
 
 
 def test_a_damaged_slot_is_named_and_a_missing_one_too() -> None:
-    async def story(doors: Doors, store: MemoryObjectStore) -> None:
-        log = ObjectLog(doors, store)
+    async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
+        log = ObjectLog(runtime, store)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         for number in range(6):
             await writer.append([bytes([number]) * 100])
@@ -175,16 +175,16 @@ def test_a_damaged_slot_is_named_and_a_missing_one_too() -> None:
 
 
 def test_ten_thousand_slots_are_read_many_at_once() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         shared = MemoryObjectStore()
-        writer = await ObjectLog(doors, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
+        writer = await ObjectLog(runtime, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
         for number in range(2000):
             await writer.append([b"%d" % number])
-        log = ObjectLog(doors, FaultyObjectStore(doors, shared, 0.0, delay_s=0.02))
-        start_s = doors.clock.monotonic_s()
+        log = ObjectLog(runtime, FaultyObjectStore(runtime, shared, 0.0, delay_s=0.02))
+        start_s = runtime.clock.monotonic_s()
         await log.open(PCHANNEL, 2, ORIGIN, confirmed)
         assert len(await everything(log)) == 2000
-        took_s = doors.clock.monotonic_s() - start_s
+        took_s = runtime.clock.monotonic_s() - start_s
         assert took_s < 2000 * 0.01 / 16, f"{took_s:.1f} s; one after another takes {2000 * 0.01:.0f} s"
 
     run(main)
@@ -200,14 +200,14 @@ def test_only_fences_and_the_last_slot_with_records_are_kept() -> None:
 
 # --- followers ------------------------------------------------------------------------------------------------------
 def test_a_follower_may_be_let_go_whatever_it_asked_for_ahead() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         shared = MemoryObjectStore()
-        writer = await ObjectLog(doors, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
+        writer = await ObjectLog(runtime, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
         for number in range(300):
             await writer.append([b"%d" % number])
 
         async def follow() -> None:
-            follower = ObjectLog(doors, FaultyObjectStore(doors, shared, 0.0, delay_s=1.0)).follow(PCHANNEL, ORIGIN)
+            follower = ObjectLog(runtime, FaultyObjectStore(runtime, shared, 0.0, delay_s=1.0)).follow(PCHANNEL, ORIGIN)
             try:
                 while True:
                     await follower.next()
@@ -216,25 +216,25 @@ def test_a_follower_may_be_let_go_whatever_it_asked_for_ahead() -> None:
 
         for turn in range(20):
             following = asyncio.ensure_future(follow())
-            await doors.clock.sleep(0.7 * turn)
+            await runtime.clock.sleep(0.7 * turn)
             following.cancel()
-            await doors.clock.sleep(60)
+            await runtime.clock.sleep(60)
 
     run(main)
 
 
 def test_a_follower_that_was_overtaken_by_truncation_is_told() -> None:
-    async def story(doors: Doors, store: MemoryObjectStore) -> None:
-        log = ObjectLog(doors, store)
+    async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
+        log = ObjectLog(runtime, store)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         for _ in range(10):
             await writer.append([b"x"])
-        follower = ObjectLog(doors, store).follow(PCHANNEL, ORIGIN)
+        follower = ObjectLog(runtime, store).follow(PCHANNEL, ORIGIN)
         await follower.next()
         await log.truncate(PCHANNEL, Position(1, 8, 0))
         await raises(TruncatedError, follower.next())
         await raises(TruncatedError, follower.at_end())
-        fresh = ObjectLog(doors, store).follow(PCHANNEL, Position(1, 8, 0))
+        fresh = ObjectLog(runtime, store).follow(PCHANNEL, Position(1, 8, 0))
         assert (await fresh.next())[0][0] == Position(1, 9, 0)
 
     scenario(story)

@@ -14,10 +14,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.base.errors import DiskFullError, ElanusError, OutcomeUnknownError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance.cases import raises
-from elanus.testing.conformance.wal import PCHANNEL, Flight, Twin, confirmed, everything
+from elanus.testing.conformance.wal import PCHANNEL, Flight, Reference, confirmed, everything
 from elanus.testing.fakes.disk import ForgettingDisk, Point, PowerCut
 from elanus.testing.fakes.virtual_time import run
 from elanus.wal.local.log import FileLog
@@ -40,10 +40,10 @@ class Life(NamedTuple):
 
 @dataclass
 class World:
-    """A disk, the twin of the log on it, the last term, and whether the last life's end met it at work."""
+    """A disk, the reference of the log on it, the last term, and whether the last life's end met it at work."""
 
     disk: ForgettingDisk = field(default_factory=ForgettingDisk)
-    twin: Twin = field(default_factory=Twin)
+    reference: Reference = field(default_factory=Reference)
     term: int = 0
     struck: bool = False
 
@@ -51,7 +51,7 @@ class World:
         """One process on the disk, from its open to its end."""
         self.disk.hook, self.struck = self._hook(life), False
         with suppress(PowerCut):
-            run(lambda doors: self._serve(doors, life), life.seed, files=self.disk)
+            run(lambda runtime: self._serve(runtime, life), life.seed, files=self.disk)
         if life.ending == "cut":
             self.disk = self.disk.crash(life.seed)
         else:
@@ -70,19 +70,19 @@ class World:
 
         return end_it
 
-    async def _serve(self, doors: Doors, life: Life) -> None:
+    async def _serve(self, runtime: Runtime, life: Life) -> None:
         self.term += 1
-        log = FileLog(doors, FOLDER, file_bytes_max=FILE_BYTES_MAX)
+        log = FileLog(runtime, FOLDER, file_bytes_max=FILE_BYTES_MAX)
         try:
-            writer = await log.open(PCHANNEL, self.term, self.twin.floor, confirmed)
+            writer = await log.open(PCHANNEL, self.term, self.reference.floor, confirmed)
         except StorageError:
             assert life.ending == "fault"
             return
-        self.twin.settle(await everything(log, self.twin.below_floor()))
-        flight = Flight(self.twin, writer)
+        self.reference.settle(await everything(log, self.reference.below_floor()))
+        flight = Flight(self.reference, writer)
         for number, step in enumerate(life.steps):
             if not step:
-                await log.truncate(PCHANNEL, self.twin.truncate())
+                await log.truncate(PCHANNEL, self.reference.truncate())
             elif not await flight.append_all([_batch(self.term, number, *one) for one in enumerate(step)]):
                 return
         if life.ending == "close":
@@ -121,7 +121,7 @@ def with_a_tail() -> World:
     return world
 
 
-@pytest.mark.parametrize("crash_seed", [0, *(pytest.param(seed, marks=pytest.mark.drill) for seed in range(1, 8))])
+@pytest.mark.parametrize("crash_seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8))])
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["cut", "kill", "fault"])
 def test_a_cut_at_every_point(ending: str, crash_seed: int) -> None:
@@ -140,8 +140,8 @@ def test_a_cut_at_every_point(ending: str, crash_seed: int) -> None:
 def test_a_full_disk_refuses_in_time_and_serves_again() -> None:
     disk = ForgettingDisk(capacity_bytes=1000)
 
-    async def main(doors: Doors) -> None:
-        log = FileLog(doors, FOLDER)
+    async def main(runtime: Runtime) -> None:
+        log = FileLog(runtime, FOLDER)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"x" * 300])
         await raises(DiskFullError, writer.append([b"y" * 900]))
@@ -163,8 +163,8 @@ def test_a_disk_that_fills_up_half_way_leaves_no_half_batch() -> None:
         if point.verb == "append" and point.phase == "before" and disk.size(point.path) > 300:
             disk.capacity_bytes = disk.size(point.path) + 100
 
-    async def main(doors: Doors) -> None:
-        log = FileLog(doors, FOLDER)
+    async def main(runtime: Runtime) -> None:
+        log = FileLog(runtime, FOLDER)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"x" * 300])
         disk.hook = somebody_else_writes
@@ -179,8 +179,8 @@ def test_a_disk_that_fills_up_half_way_leaves_no_half_batch() -> None:
 def test_a_full_disk_at_the_open_changes_nothing() -> None:
     disk = ForgettingDisk(capacity_bytes=1000)
 
-    async def main(doors: Doors) -> None:
-        log = FileLog(doors, FOLDER)
+    async def main(runtime: Runtime) -> None:
+        log = FileLog(runtime, FOLDER)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"x" * 600])
         await raises(DiskFullError, log.open(PCHANNEL, 2, ORIGIN, confirmed))
@@ -199,19 +199,19 @@ def test_a_failed_sync_is_never_believed() -> None:
         if point.verb == "sync":
             raise StorageError("input/output error")
 
-    async def main(doors: Doors) -> None:
-        log = FileLog(doors, FOLDER)
+    async def main(runtime: Runtime) -> None:
+        log = FileLog(runtime, FOLDER)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"one"])
         disk.hook = fail_sync
         await raises(OutcomeUnknownError, writer.append([b"two"]))
         await raises(StorageError, writer.append([b"three"]))
         disk.hook = None
-        second = await FileLog(doors, FOLDER).open(PCHANNEL, 2, ORIGIN, confirmed)
+        second = await FileLog(runtime, FOLDER).open(PCHANNEL, 2, ORIGIN, confirmed)
         assert second.end == Position(1, 1, 0)
 
-    async def after(doors: Doors) -> None:
-        log = FileLog(doors, FOLDER)
+    async def after(runtime: Runtime) -> None:
+        log = FileLog(runtime, FOLDER)
         await log.open(PCHANNEL, 3, ORIGIN, confirmed)
         assert [record for _, record in await everything(log)] == [b"one", b"two"]
 
@@ -227,13 +227,13 @@ def test_a_guard_that_refuses_ends_the_writer_before_a_byte_is_written() -> None
         for error in refusing:
             raise error
 
-    async def main(doors: Doors) -> None:
-        log = FileLog(doors, FOLDER, guard=guard)
+    async def main(runtime: Runtime) -> None:
+        log = FileLog(runtime, FOLDER, guard=guard)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"x"])
-        size = doors.files.size(f"{FOLDER}/{PCHANNEL}/{doors.files.list(f'{FOLDER}/{PCHANNEL}')[0]}")
+        size = runtime.files.size(f"{FOLDER}/{PCHANNEL}/{runtime.files.list(f'{FOLDER}/{PCHANNEL}')[0]}")
         refusing.append(StorageError("not ours any more"))  # type: ignore[attr-defined]
         await raises(StorageError, writer.append([b"y"]))
-        assert doors.files.size(f"{FOLDER}/{PCHANNEL}/{doors.files.list(f'{FOLDER}/{PCHANNEL}')[0]}") == size
+        assert runtime.files.size(f"{FOLDER}/{PCHANNEL}/{runtime.files.list(f'{FOLDER}/{PCHANNEL}')[0]}") == size
 
     run(main)

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from elanus.base.errors import OutcomeUnknownError, StorageError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.testing.conformance import wal_follower
 from elanus.testing.conformance.cases import case_name
@@ -36,19 +36,19 @@ connections: list[PulsarBroker] = []
 class PulsarHarness(BrokerHarness):
     """A log on topics of its own."""
 
-    def __init__(self, doors: Doors) -> None:
+    def __init__(self, runtime: Runtime) -> None:
         self.location = location = PulsarLocation(
             service_url=ADDRESSES[0],
             admin_url=ADDRESSES[1],
             namespace="public/default",
-            prefix=f"test-{doors.random.token()}",
+            prefix=f"test-{runtime.random.token()}",
         )
 
         def connect() -> PulsarBroker:
-            connections.append(PulsarBroker(doors, location))
+            connections.append(PulsarBroker(runtime, location))
             return connections[-1]
 
-        super().__init__(doors, connect)
+        super().__init__(runtime, connect)
 
 
 def on_pulsar(test: Callable[[PulsarHarness], Awaitable[None]]) -> None:
@@ -56,10 +56,10 @@ def on_pulsar(test: Callable[[PulsarHarness], Awaitable[None]]) -> None:
     failures: list[object] = []
 
     async def main() -> None:
-        doors = real_doors(lambda *failure: failures.append(failure))
-        await test(PulsarHarness(doors))
-        await doors.stop_tasks()
-        doors.close()
+        runtime = real_runtime(lambda *failure: failures.append(failure))
+        await test(PulsarHarness(runtime))
+        await runtime.stop_tasks()
+        runtime.close()
 
     asyncio.run(main())
     assert not failures

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.posix import open_posix
 from elanus.testing.conformance import wal_follower
@@ -26,15 +26,15 @@ SIZES = pytest.mark.parametrize("file_bytes_max", [300, 1 << 26], ids=["rolling"
 @shared_cases
 @pytest.mark.parametrize("pause_s", [0.0, 0.01])
 def test_memory(case: Case, pause_s: float) -> None:
-    run(lambda doors: case(MemoryHarness(doors, pause_s)))
+    run(lambda runtime: case(MemoryHarness(runtime, pause_s)))
 
 
 @cases
 @SIZES
 @pytest.mark.parametrize("seed", range(3))
 def test_file_on_the_forgetting_disk(case: Case, file_bytes_max: int, seed: int) -> None:
-    async def main(doors: Doors) -> None:
-        await case(FileHarness(doors, "/store/wal", file_bytes_max))
+    async def main(runtime: Runtime) -> None:
+        await case(FileHarness(runtime, "/store/wal", file_bytes_max))
 
     run(main, seed)
 
@@ -45,10 +45,10 @@ def test_file_on_the_real_disk(case: Case, file_bytes_max: int, tmp_path: Path) 
     failures: list[object] = []
 
     async def main() -> None:
-        doors = real_doors(lambda *failure: failures.append(failure))
-        await case(FileHarness(doors, str(tmp_path / "wal"), file_bytes_max))
-        await doors.stop_tasks()
-        doors.close()
+        runtime = real_runtime(lambda *failure: failures.append(failure))
+        await case(FileHarness(runtime, str(tmp_path / "wal"), file_bytes_max))
+        await runtime.stop_tasks()
+        runtime.close()
 
     asyncio.run(main())
     assert not failures
@@ -57,16 +57,16 @@ def test_file_on_the_real_disk(case: Case, file_bytes_max: int, tmp_path: Path) 
 @shared_cases
 @pytest.mark.parametrize("seed", range(3))
 def test_objects_in_memory(case: Case, seed: int) -> None:
-    async def main(doors: Doors) -> None:
-        await case(ObjectHarness(doors, MemoryObjectStore()))
+    async def main(runtime: Runtime) -> None:
+        await case(ObjectHarness(runtime, MemoryObjectStore()))
 
     run(main, seed)
 
 
 @cases
 def test_objects_on_the_forgetting_disk(case: Case) -> None:
-    async def main(doors: Doors) -> None:
-        await case(ObjectHarness(doors, await open_posix(doors, "/store/objects")))
+    async def main(runtime: Runtime) -> None:
+        await case(ObjectHarness(runtime, await open_posix(runtime, "/store/objects")))
 
     run(main)
 
@@ -75,7 +75,7 @@ def test_objects_on_the_forgetting_disk(case: Case) -> None:
 @pytest.mark.parametrize("copies", [0.0, 0.5])
 @pytest.mark.parametrize("seed", range(2))
 def test_broker_in_memory(case: Case, copies: float, seed: int) -> None:
-    async def main(doors: Doors) -> None:
-        await case(hostile_harness(doors, Trouble(copies, delay_s=0.003)))
+    async def main(runtime: Runtime) -> None:
+        await case(hostile_harness(runtime, Trouble(copies, delay_s=0.003)))
 
     run(main, seed)

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from pymilvus import MilvusClient, MilvusException
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.model.caller import Caller
 from elanus.wire.dispatch import Calls
 from elanus.wire.serving.certificates import CertificateError, CertificateFiles, Certificates, ends_ms
@@ -43,7 +43,7 @@ def made(authority: Authority) -> Callable[..., Certificates]:
     def make(*, is_mutual: bool) -> Certificates:
         server = authority.issue("server")
         asked = str(authority.certificate) if is_mutual else ""
-        return Certificates(real_doors(lambda *_: None), CertificateFiles(*map(str, server), asked))
+        return Certificates(real_runtime(lambda *_: None), CertificateFiles(*map(str, server), asked))
 
     return make
 
@@ -159,4 +159,4 @@ def test_a_locked_key_is_refused_and_nobody_asked(authority: Authority, tmp_path
     words = ["openssl", "ec", "-aes256", "-passout", "pass:secret", "-in", pair.key, "-out", locked]
     subprocess.run(words, check=True, capture_output=True)
     with pytest.raises(CertificateError, match="password"):
-        Certificates(real_doors(lambda *_: None), CertificateFiles(str(pair.certificate), str(locked)))
+        Certificates(real_runtime(lambda *_: None), CertificateFiles(str(pair.certificate), str(locked)))

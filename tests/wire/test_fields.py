@@ -1,4 +1,4 @@
-"""Column codecs: decode undoes encode, and both agree with a twin that goes value by value through protobuf."""
+"""Column codecs: decode undoes encode, and both agree with a reference that goes value by value through protobuf."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.wire.convert.encode_fields import encode_field as encode_parts
 from elanus.wire.convert.encode_fields import encode_keys
 from elanus.wire.proto import reader, writer
 from elanus.wire.proto.messages import messages
-from tests.wire.wire_columns import DENSE, SCALARS, VECTORS, field_columns, python_values, twin_message, wire_type
+from tests.wire.wire_columns import DENSE, SCALARS, VECTORS, field_columns, python_values, reference_message, wire_type
 
 ALL = (*SCALARS, *VECTORS)
 each_type = pytest.mark.parametrize("data_type", ALL, ids=lambda kind: kind.label)
@@ -64,11 +64,11 @@ def test_decode_undoes_encode(data_type: DataType, nullable: bool, data: st.Data
 def test_encode_equals_the_twin(data_type: DataType, nullable: bool, data: st.DataObject) -> None:
     field, column = data.draw(field_columns(data_type, nullable=nullable))
     # Results carry scalars at full length and vectors without their null rows.
-    twin = twin_message(field, column, compressed=data_type.is_vector)
-    assert messages().FieldData.FromString(encode_field(field, column)) == twin
+    reference = reference_message(field, column, compressed=data_type.is_vector)
+    assert messages().FieldData.FromString(encode_field(field, column)) == reference
     if field.element_nullable:
         sent, column = encode_field(field, column, omits_nulls=True), Column(column.values)
-        rows = twin_message(field, column, compressed=True).scalars
+        rows = reference_message(field, column, compressed=True).scalars
         assert messages().FieldData.FromString(sent).scalars == rows
 
 
@@ -78,7 +78,7 @@ def test_encode_equals_the_twin(data_type: DataType, nullable: bool, data: st.Da
 @given(data=st.data())
 def test_decode_reads_both_forms_of_nulls(data_type: DataType, compressed: bool, data: st.DataObject) -> None:
     field, column = data.draw(field_columns(data_type, nullable=True))
-    serialized = twin_message(field, column, compressed=compressed).SerializeToString()
+    serialized = reference_message(field, column, compressed=compressed).SerializeToString()
     assert_column(decoded(serialized), field, column)
 
 
@@ -113,7 +113,7 @@ def unpacked(message: Any) -> bytes:
 @given(data=st.data())
 def test_decode_reads_unpacked_numbers(data_type: DataType, data: st.DataObject) -> None:
     field, column = data.draw(field_columns(data_type, nullable=True))
-    message = twin_message(field, column, compressed=False)
+    message = reference_message(field, column, compressed=False)
     raw = unpacked(message)
     assert messages().FieldData.FromString(raw) == message
     assert_column(decoded(raw), field, column)

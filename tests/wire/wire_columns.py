@@ -1,4 +1,4 @@
-"""Random columns of every type, and a dumb twin of the field codec: protobuf, one value at a time."""
+"""Random columns of every type, and a dumb reference of the field codec: protobuf, one value at a time."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def python_values(column: Column) -> list[Any]:
     return values if column.valid is None else [v if ok else None for v, ok in zip(values, column.valid, strict=True)]
 
 
-def twin_message(field: FieldSchema, column: Column, *, compressed: bool) -> Any:
+def reference_message(field: FieldSchema, column: Column, *, compressed: bool) -> Any:
     """The `FieldData` message for a column, built value by value; `compressed` leaves null rows and elements out."""
     message = messages().FieldData(
         type=int(field.data_type), field_name=field.name, field_id=field.field_id, is_dynamic=field.is_dynamic

@@ -8,7 +8,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.wire.serving.certificates import Certificates
 from elanus.wire.serving.grpc_server import GrpcServer
 from elanus.wire.serving.http_server import HttpServer
@@ -26,10 +26,10 @@ class Serving:
         self.observed: list[tuple[str, int, float]] = []
         self.port = 0
         self.loop = asyncio.new_event_loop()
-        self.doors = real_doors(lambda name, error: self.reports.append(error))
+        self.runtime = real_runtime(lambda name, error: self.reports.append(error))
         self.server = SERVERS[kind](
             self.frontend,
-            self.doors,
+            self.runtime,
             report=self.reports.append,
             observe=lambda name, code, seconds: self.observed.append((name, code, seconds)),
             connection_age_s_max=connection_age_s_max,
@@ -78,4 +78,4 @@ def serving(
     finally:
         served.loop.call_soon_threadsafe(served.loop.stop)
         thread.join(20)
-        served.doors.close()
+        served.runtime.close()

@@ -177,9 +177,9 @@ def _make_private(path: str) -> None:
 class HelperLink:
     """This client's connection to the presence socket of its folder's helper; starts helpers as needed. Thread-safe."""
 
-    def __init__(self, folder: str, runtime: str) -> None:
+    def __init__(self, folder: str, socket_dir: str) -> None:
         self._folder = folder
-        self._runtime = runtime
+        self._socket_dir = socket_dir
         self._lock = threading.Lock()
         self._presence: socket.socket | None = None
         self._launched: Launch | None = None
@@ -188,14 +188,14 @@ class HelperLink:
     @property
     def address(self) -> str:
         """Where the helper's Milvus service listens."""
-        return f"unix:{self._runtime}/{SERVER_SOCKET}"
+        return f"unix:{self._socket_dir}/{SERVER_SOCKET}"
 
     def begin(self) -> None:
         """Join the helper if it runs, or start one without waiting for it."""
         with self._lock:
             self._presence = self._greeted()
             if self._presence is None:
-                self._launched = Launch(self._folder, self._runtime)
+                self._launched = Launch(self._folder, self._socket_dir)
 
     def ensure(self) -> None:
         """Return when a helper is there. Costs a microsecond while it is.
@@ -242,7 +242,7 @@ class HelperLink:
             presence = None if self._launched else self._greeted()
             if presence is not None:
                 return presence
-            launched, self._launched = self._launched or Launch(self._folder, self._runtime), None
+            launched, self._launched = self._launched or Launch(self._folder, self._socket_dir), None
             verdict = launched.verdict(deadline)
             if verdict.startswith(REFUSED):
                 raise InUseError(verdict.removeprefix(REFUSED))
@@ -259,7 +259,7 @@ class HelperLink:
         presence = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         presence.settimeout(ANSWER_S_MAX)
         try:
-            presence.connect(f"{self._runtime}/{PRESENCE_SOCKET}")
+            presence.connect(f"{self._socket_dir}/{PRESENCE_SOCKET}")
             if presence.recv(len(GREETING)) == GREETING:
                 presence.setblocking(False)
                 return presence
@@ -282,12 +282,12 @@ def is_open(presence: socket.socket) -> bool:
         return False
 
 
-def start_helper(folder: str, runtime: str, verdict: int) -> None:
+def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
     """Start one that writes its verdict to that descriptor. It is detached, see `LAUNCH`."""
     package_parent = str(Path(__file__).resolve().parents[2])
     path = os.environ.get("PYTHONPATH")
     starter = subprocess.Popen(
-        [sys.executable, "-P", "-c", LAUNCH, folder, runtime],
+        [sys.executable, "-P", "-c", LAUNCH, folder, socket_dir],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=verdict,
@@ -301,10 +301,10 @@ def start_helper(folder: str, runtime: str, verdict: int) -> None:
 class Launch:
     """A helper process being started, and the pipe on which it says how that went."""
 
-    def __init__(self, folder: str, runtime: str) -> None:
+    def __init__(self, folder: str, socket_dir: str) -> None:
         self._pipe, theirs = os.pipe()
         try:
-            start_helper(folder, runtime, theirs)
+            start_helper(folder, socket_dir, theirs)
         finally:
             os.close(theirs)
 

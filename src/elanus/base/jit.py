@@ -1,13 +1,14 @@
-"""Kernels in two forms: a loop that numba compiles at the first call, and its twin in NumPy.
+"""Kernels in two forms: a loop that numba compiles at the first call, and its reference in NumPy.
 
-A kernel is written as a plain function over arrays and numbers, decorated with `kernel(twin)`; what only other kernels
-call is decorated with `part`. Nothing is compiled, and numba is not loaded, before the first call of a kernel. Compiled
-code releases the GIL and is kept in a folder of this user's (`base.private_folder`), or where `NUMBA_CACHE_DIR` says.
+A kernel is written as a plain function over arrays and numbers, decorated with `kernel(reference)`; what only other
+kernels call is decorated with `part`. Nothing is compiled, and numba is not loaded, before the first call of a kernel.
+Compiled code releases the GIL and is kept in a folder of this user's (`base.private_folder`), or where
+`NUMBA_CACHE_DIR` says.
 
 The compiler takes seconds for each kernel, and holds the GIL. So it runs once, in a process of its own that leaves its
 work in that folder. This process then reads it, in tens of milliseconds, as does every installation that has the same
-kernel. Searches ask a kernel by `soon` or `now`, and the twin answers them meanwhile; builds call it and wait. Where
-there is no such folder, each process compiles for itself, on the thread that wants it.
+kernel. Searches ask a kernel by `soon` or `now`, and the reference answers them meanwhile; builds call it and wait.
+Where there is no such folder, each process compiles for itself, on the thread that wants it.
 """
 
 from __future__ import annotations
@@ -116,12 +117,12 @@ class Part(Generic[P, R]):
 
 
 class Kernel(Part[P, R]):
-    """A function that the rest of the package calls, arguments by position. `twin` takes and answers the same."""
+    """A function that the rest of the package calls, arguments by position. `reference` takes and answers the same."""
 
-    def __init__(self, body: Callable[P, R], twin: Callable[P, R]) -> None:
+    def __init__(self, body: Callable[P, R], reference: Callable[P, R]) -> None:
         super().__init__(body)
-        self.twin = twin
-        self._chosen: Callable[..., R] | None = None if is_compiled() else twin
+        self.reference = reference
+        self._chosen: Callable[..., R] | None = None if is_compiled() else reference
         self._is_begun = False
         self._compiling = threading.Lock()
 
@@ -131,8 +132,9 @@ class Kernel(Part[P, R]):
         return self._chosen is not None
 
     def now(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """By the loop where it is ready, else by the twin: nothing is loaded and nothing compiled for this call."""
-        return (self._chosen or self.twin)(*args, **kwargs)
+        """By the loop where it is ready, else by the reference: nothing is loaded and nothing compiled for this
+        call."""
+        return (self._chosen or self.reference)(*args, **kwargs)
 
     def soon(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """The same, and from the first call on a thread makes the loop ready for later ones."""
@@ -148,7 +150,7 @@ class Kernel(Part[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         if self._chosen is None:
             self._make_ready(*args)
-        return (self._chosen or self.twin)(*args, **kwargs)
+        return (self._chosen or self.reference)(*args, **kwargs)
 
     def _make_ready(self, *args: Any) -> None:
         """Have the loop compiled for arguments like these; they are not touched."""
@@ -213,9 +215,9 @@ def part(body: Callable[P, R]) -> Part[P, R]:
     return Part(body)
 
 
-def kernel(twin: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]]:
-    """The decorated loop, with its twin."""
-    return lambda body: Kernel(body, twin)
+def kernel(reference: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]]:
+    """The decorated loop, with its reference."""
+    return lambda body: Kernel(body, reference)
 
 
 def _named(body: FunctionType) -> list[tuple[str, Any]]:

@@ -73,7 +73,7 @@ class TermCounter:
 
     def __init__(self, text: FieldSchema, counts: FieldSchema, services: Services) -> None:
         self._text = text
-        self._compute = services.doors.compute
+        self._compute = services.runtime.compute
         self.input_ids: tuple[int, ...] = (text.field_id,)
         self.output_ids = (counts.field_id,)
 

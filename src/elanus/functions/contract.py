@@ -11,7 +11,7 @@ from typing import Protocol
 
 import numpy as np
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.providers.models import Models
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
@@ -20,9 +20,9 @@ from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 class Services:
     """What functions reach the world by; made once for each process."""
 
-    def __init__(self, doors: Doors, models: Models | None = None) -> None:
-        self.doors = doors
-        self.models = models or Models(doors)
+    def __init__(self, runtime: Runtime, models: Models | None = None) -> None:
+        self.runtime = runtime
+        self.models = models or Models(runtime)
 
 
 class FieldFunction(Protocol):

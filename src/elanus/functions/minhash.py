@@ -78,7 +78,7 @@ class SignatureMaker:
 
     def __init__(self, function: FunctionSchema, text: FieldSchema, signature: FieldSchema, services: Services) -> None:
         self._text = text
-        self._compute = services.doors.compute
+        self._compute = services.runtime.compute
         self._signing = _signing(function.params, signature)
         self.input_ids = (text.field_id,)
         self.output_ids = (signature.field_id,)

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from elanus.base.errors import ElanusError, InvariantError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.protocols.codec import RoleCall, encode_error, methods
 
 Report: TypeAlias = Callable[[BaseException], None]
@@ -30,8 +30,8 @@ ERROR_MARK: Final = b"\xc1"
 class Answers:
     """See the module's head."""
 
-    def __init__(self, doors: Doors, report: Report, observe: Observe) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, report: Report, observe: Observe) -> None:
+        self._runtime = runtime
         self._report = report
         self._observe = observe
         self._leaving = False
@@ -70,12 +70,12 @@ class Answers:
         """Refuse what comes from now on; let calls under way end, for so long."""
         self._leaving = True
         with contextlib.suppress(TimeoutError):
-            await self._doors.tasks.timeout(grace_s, self._idle.wait())
+            await self._runtime.tasks.timeout(grace_s, self._idle.wait())
 
     async def _answer(self, name: str, call: Callable[..., Any], method: RoleCall, data: bytes | memoryview) -> bytes:
         """The reply's bytes. Raises nothing but cancellation: what no contract foresees is reported here, and the
         caller, who must not take it for its own fault, is told that the outcome is unknown."""
-        code, started = 0, self._doors.clock.monotonic_s()
+        code, started = 0, self._runtime.clock.monotonic_s()
         try:
             reply = method.encode_result(await call(**method.decode_call(data)))
             if len(reply) > INTERNAL_MESSAGE_BYTES_MAX:
@@ -93,7 +93,7 @@ class Answers:
             self._report(error)
             return refused(ReplyLostError(f"{name} failed at the peer"))
         finally:
-            self._observe(name, code, self._doors.clock.monotonic_s() - started)
+            self._observe(name, code, self._runtime.clock.monotonic_s() - started)
 
 
 def refused(error: ElanusError) -> bytes:

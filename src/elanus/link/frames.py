@@ -20,7 +20,7 @@ from struct import Struct
 from typing import Final, cast
 
 from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, KIB, MIB
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 
 HEAD: Final = Struct("<IBHQ")
 SCRATCH_BYTES: Final = 64 * KIB
@@ -55,13 +55,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         interval_s: float,
         take: Callable[[Connection, FrameKind, int, int, Body], None],
         lost: Callable[[Connection], None],
         tend: Callable[[], None] = lambda: None,
     ) -> None:
-        self._doors = doors
+        self._runtime = runtime
         self._interval_s = interval_s
         self._take = take
         self._lost = lost
@@ -121,7 +121,7 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=WAITING_BYTES_MAX)
-        self._keeping = self._doors.tasks.spawn(self._keep(), name="keep a connection alive")
+        self._keeping = self._runtime.tasks.spawn(self._keep(), name="keep a connection alive")
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
@@ -189,7 +189,7 @@ class Connection(asyncio.BufferedProtocol):
     async def _keep(self) -> None:
         silent = 0
         while True:
-            await self._doors.clock.sleep(self._interval_s)
+            await self._runtime.clock.sleep(self._interval_s)
             silent = 0 if self._heard and self._trusted else silent + 1
             self._heard = False
             if silent >= SILENT_MAX:

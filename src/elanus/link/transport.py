@@ -33,7 +33,7 @@ import msgspec
 from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.link.dispatch import ERROR_MARK, Answers, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
 from elanus.nodes.protocols.codec import RoleCall, decode_error, methods
@@ -96,9 +96,9 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True):
 class StreamTransport:
     """`nodes.transport.Transport` between processes. Serve at most once; close once."""
 
-    def __init__(self, link: Link, doors: Doors, *, report: Report, observe: Observe) -> None:
+    def __init__(self, link: Link, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self._link = link
-        self._doors = doors
+        self._runtime = runtime
         self._report = report
         self._observe = observe
         self._server: _Server | None = None
@@ -111,15 +111,15 @@ class StreamTransport:
 
     async def serve(self, offered: Mapping[type, object]) -> str:
         """Listen and answer the calls of these protocols; gives the address for peers. InUseError."""
-        answers = Answers(self._doors, self._report, self._observe)
-        self._server = _Server(self._link, self._doors, answers, {**offered, **self._also})
+        answers = Answers(self._runtime, self._report, self._observe)
+        self._server = _Server(self._link, self._runtime, answers, {**offered, **self._also})
         return await self._server.start()
 
     def connect(self, address: str, protocol: type[T]) -> T:
         """The role at an address that a peer's `serve` gave. Connects with the first call."""
         peer = self._peers.get(address)
         if peer is None:
-            peer = self._peers[address] = _Peer(address, self._link, self._doors)
+            peer = self._peers[address] = _Peer(address, self._link, self._runtime)
         return cast("T", _Client(peer, protocol))
 
     async def close(self) -> None:
@@ -127,7 +127,7 @@ class StreamTransport:
         if self._server is not None:
             await self._server.stop()
         ending = [peer.close() for peer in list(self._peers.values())]
-        await _all_closed(self._doors, [connection for connection in ending if connection is not None])
+        await _all_closed(self._runtime, [connection for connection in ending if connection is not None])
 
 
 # --- serving --------------------------------------------------------------------------------------------------------
@@ -144,15 +144,15 @@ class _Serving:
 class _Server:
     """The listening side."""
 
-    def __init__(self, link: Link, doors: Doors, answers: Answers, offered: Mapping[type, object]) -> None:
+    def __init__(self, link: Link, runtime: Runtime, answers: Answers, offered: Mapping[type, object]) -> None:
         self._link = link
-        self._doors = doors
+        self._runtime = runtime
         self._answers = answers
         found = answers.of(offered)
         self._calls = list(found.values())
         self._names = tuple(found)
         self._reads = [methods(protocol)[name].traits.reads for protocol in offered for name in methods(protocol)]
-        self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=doors.random.token())
+        self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=runtime.random.token())
         self._open: dict[Connection, _Serving] = {}
         self._stopped = False
         self._server: asyncio.AbstractServer | None = None
@@ -172,7 +172,7 @@ class _Server:
         return f"{self._link.advertise or host}:{server.sockets[0].getsockname()[1]}#{self._hello.token}"
 
     def _connected(self) -> Connection:
-        return Connection(self._doors, self._link.keep_alive_s, self._take, self._lost)
+        return Connection(self._runtime, self._link.keep_alive_s, self._take, self._lost)
 
     def _lost(self, connection: Connection) -> None:
         serving = self._open.pop(connection, None)
@@ -187,7 +187,7 @@ class _Server:
             self._greet(connection, serving, body)
         elif kind is FrameKind.CALL and self._may_begin(serving, method, number):
             serving.last_begun = number
-            job = self._doors.tasks.spawn(self._serve(connection, serving, method, number, body), name="call")
+            job = self._runtime.tasks.spawn(self._serve(connection, serving, method, number, body), name="call")
             serving.under_way[number] = job if self._reads[method] else None
         elif kind is FrameKind.CANCEL:
             reading = serving.under_way.get(number)
@@ -237,13 +237,13 @@ class _Server:
         for connection, serving in ending:
             connection.send(FrameKind.LEAVING, serving.last_begun)
             connection.close()
-        await _all_closed(self._doors, [connection for connection, _ in ending])
+        await _all_closed(self._runtime, [connection for connection, _ in ending])
 
 
-async def _all_closed(doors: Doors, connections: list[Connection]) -> None:
+async def _all_closed(runtime: Runtime, connections: list[Connection]) -> None:
     """Wait until they have sent what they hold; break those that take too long."""
     with contextlib.suppress(TimeoutError):
-        await doors.tasks.timeout(FLUSH_S_MAX, _closed(connections))
+        await runtime.tasks.timeout(FLUSH_S_MAX, _closed(connections))
     for connection in connections:
         connection.abort()
 
@@ -265,11 +265,11 @@ class _Line:
     """A connection to a server, with the calls that wait on it. Those past their time are looked for with each ping,
     which costs less than a timer for each."""
 
-    def __init__(self, target: str, link: Link, doors: Doors, mine: Hello) -> None:
+    def __init__(self, target: str, link: Link, runtime: Runtime, mine: Hello) -> None:
         self._target = target
         self._mine = mine
-        self._clock = doors.clock
-        self.connection = Connection(doors, link.keep_alive_s, self._take, self._lost, self._give_up)
+        self._clock = runtime.clock
+        self.connection = Connection(runtime, link.keep_alive_s, self._take, self._lost, self._give_up)
         self.waiting: dict[int, _Call] = {}
         self.greeting: asyncio.Future[Welcome] = open_outcome()
         self.methods: dict[tuple[str, str], int] = {}
@@ -330,10 +330,10 @@ class _Line:
 class _Peer:
     """The way to one process."""
 
-    def __init__(self, address: str, link: Link, doors: Doors) -> None:
+    def __init__(self, address: str, link: Link, runtime: Runtime) -> None:
         self._target, _, token = address.partition("#")
         self._link = link
-        self._doors = doors
+        self._runtime = runtime
         self._hello = Hello(format=FORMAT, cluster_id=link.cluster_id, token=token)
         self._line: _Line | None = None
         self._attempt: asyncio.Future[_Line] | None = None
@@ -367,13 +367,13 @@ class _Peer:
             raise UnavailableError(f"{self._target} cannot be reached: this process is leaving")
         if self._attempt is None:
             self._attempt = open_outcome()
-            self._doors.tasks.spawn(self._try(self._attempt), name=f"connect to {self._target}")
+            self._runtime.tasks.spawn(self._try(self._attempt), name=f"connect to {self._target}")
         return await asyncio.shield(self._attempt)
 
     async def _try(self, attempt: asyncio.Future[_Line]) -> None:
-        line = _Line(self._target, self._link, self._doors, self._hello)
+        line = _Line(self._target, self._link, self._runtime, self._hello)
         try:
-            await self._doors.tasks.timeout(CONNECT_S_MAX, self._open(line))
+            await self._runtime.tasks.timeout(CONNECT_S_MAX, self._open(line))
             if not self._closed:
                 self._line = line
                 settle(attempt, line)

@@ -15,7 +15,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from elanus.base.errors import Action, ElanusError, FencedError, check
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import (
     ELECTION,
     CatalogRecord,
@@ -217,14 +217,14 @@ async def check_guards(store: MetaStore, guards: Iterable[Compare]) -> None:
 
 
 # --- snapshots ------------------------------------------------------------------------------------------------------
-async def write_snapshot(doors: Doors, meta: MetaStore, objects: ObjectStore, intent_id: int) -> FileRef:
+async def write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore, intent_id: int) -> FileRef:
     """Write the whole catalog as an object, from which the meta store can be rebuilt."""
     taken = await meta.snapshot("")
     values = tuple((item.key, item.value) for item in taken.items if item.lease == NO_LEASE)
-    key = paths.catalog_snapshot(intent_id, doors.random.token())
-    return await write_file(doors, objects, key, encode(CatalogSnapshot(taken.revision, values)))
+    key = paths.catalog_snapshot(intent_id, runtime.random.token())
+    return await write_file(runtime, objects, key, encode(CatalogSnapshot(taken.revision, values)))
 
 
-async def read_snapshot(doors: Doors, objects: ObjectStore, ref: FileRef) -> CatalogSnapshot:
+async def read_snapshot(runtime: Runtime, objects: ObjectStore, ref: FileRef) -> CatalogSnapshot:
     """CorruptedError, ObjectNotFoundError, NewerFormatError."""
-    return decode(CatalogSnapshot, await read_verified(doors, objects, ref), ref.key)
+    return decode(CatalogSnapshot, await read_verified(runtime, objects, ref), ref.key)

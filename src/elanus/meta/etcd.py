@@ -44,7 +44,7 @@ from elanus.base.errors import (
 )
 from elanus.base.protobuf import chunk, integer
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.etcd_client import BACKOFF_MAX_S, BACKOFF_S, Client, Dial, Options, Silence
 from elanus.meta.etcd_wire import (
@@ -91,9 +91,9 @@ _LEASES_HELD_MAX: Final = 4096
 _FENCED: Final = b"fenced "
 
 
-async def open_etcd(doors: Doors, options: Options) -> EtcdMetaStore:
+async def open_etcd(runtime: Runtime, options: Options) -> EtcdMetaStore:
     """Connect and make sure that the store answers. UnavailableError; StorageError: etcd refuses this user."""
-    store = EtcdMetaStore(doors, options)
+    store = EtcdMetaStore(runtime, options)
     try:
         await store.get("cluster")
     except BaseException:
@@ -129,16 +129,16 @@ def _told_by(receipt: Item | None, name: bytes, revision: int) -> TransactionRes
 class EtcdMetaStore:
     """See the module's head. Made by `open_etcd`."""
 
-    def __init__(self, doors: Doors, options: Options, dial: Dial | None = None) -> None:
+    def __init__(self, runtime: Runtime, options: Options, dial: Dial | None = None) -> None:
         """`dial` makes the channels; the simulator has its own."""
-        self._doors = doors
-        self._client = Client(doors, options, dial)
+        self._runtime = runtime
+        self._client = Client(runtime, options, dial)
         root = f"{options.prefix.strip('/')}/".encode() if options.prefix.strip("/") else b""
         self._space = KeySpace(root + b"meta/")
         self._receipt_space = KeySpace(root + b"receipt/")
         self._session = 0
         self._session_lock = asyncio.Lock()
-        self._session_loop = Loop(doors, "etcd session", self._keep_session, Pace(SESSION_TTL_S / 4))
+        self._session_loop = Loop(runtime, "etcd session", self._keep_session, Pace(SESSION_TTL_S / 4))
         self._has_begun = False
         self._receipts: list[_Receipt] = []
         self._receipt_count = 0
@@ -202,7 +202,7 @@ class EtcdMetaStore:
 
     async def _delete(self, compares: list[bytes], operations: list[bytes]) -> TransactionResult:
         """Deletes alone."""
-        deadline_s = self._doors.clock.monotonic_s() + TRANSACT_WITHIN_S
+        deadline_s = self._runtime.clock.monotonic_s() + TRANSACT_WITHIN_S
         try:
             reply = await self._client.attempt(TXN, transaction(compares, operations), deadline_s)
         except (Silence, DiskFullError) as error:
@@ -229,8 +229,8 @@ class EtcdMetaStore:
         """Send until there is an answer. OutcomeUnknownError when time is up."""
         self._call_count += 1
         name = b"%d" % self._call_count
-        deadline_s = self._doors.clock.monotonic_s() + TRANSACT_WITHIN_S
-        pauses = Backoff(self._doors.random, BACKOFF_S, BACKOFF_MAX_S)
+        deadline_s = self._runtime.clock.monotonic_s() + TRANSACT_WITHIN_S
+        pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         silent = False
         while True:
             request = self._with_receipt(receipt, name, (compares, operations), fence=silent)
@@ -238,9 +238,9 @@ class EtcdMetaStore:
                 answer = decode_transaction(self._receipt_space, await self._client.attempt(TXN, request, deadline_s))
             except Silence as silence:
                 silent = True
-                if self._client.closed or self._doors.clock.monotonic_s() >= deadline_s:
+                if self._client.closed or self._runtime.clock.monotonic_s() >= deadline_s:
                     raise unknown(silence) from None
-                await self._doors.clock.sleep(pauses.next_s())
+                await self._runtime.clock.sleep(pauses.next_s())
                 continue
             except UnavailableError as error:
                 if silent:
@@ -348,14 +348,14 @@ class EtcdMetaStore:
     async def watch(self, prefix: str, after_revision: int) -> AsyncIterator[WatchBatch]:
         """See MetaStore. StorageError when etcd refuses this user."""
         seen, refused_count = after_revision, 0
-        pauses = Backoff(self._doors.random, BACKOFF_S, BACKOFF_MAX_S)
+        pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         while True:
             self._client.check_open()
             try:
                 request = watch_request(self._space.full(prefix), max(1, seen))
                 stream = await self._client.stream(WATCH, request, READ_WITHIN_S)
             except (Silence, UnavailableError):
-                await self._doors.clock.sleep(pauses.next_s())
+                await self._runtime.clock.sleep(pauses.next_s())
                 continue
             try:
                 while True:
@@ -377,7 +377,7 @@ class EtcdMetaStore:
                         seen = max(seen, reply.revision)
                     pauses.reset()
             except Silence:
-                await self._doors.clock.sleep(pauses.next_s())
+                await self._runtime.clock.sleep(pauses.next_s())
             finally:
                 stream.cancel()
 

@@ -18,7 +18,7 @@ from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.loopback import is_loopback
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, meaning_of
 from elanus.meta.etcd_wire import AUTHENTICATE, authenticate_request, decode_token
 
@@ -86,8 +86,8 @@ def dial_grpc(settings: Options, endpoint: str) -> grpc.aio.Channel:
 class Client:
     """One channel per endpoint, opened on first need; the current one is kept as long as it answers."""
 
-    def __init__(self, doors: Doors, options: Options, dial: Dial | None = None) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, options: Options, dial: Dial | None = None) -> None:
+        self._runtime = runtime
         self._options = options
         self._dial = dial or dial_grpc
         self._channels: dict[str, grpc.aio.Channel] = {}
@@ -129,15 +129,15 @@ class Client:
         return await self._repeat(lambda deadline_s: self.attempt(path, request, deadline_s), within_s)
 
     async def _repeat(self, attempt: Callable[[float], Awaitable[bytes]], within_s: float) -> bytes:
-        deadline_s = self._doors.clock.monotonic_s() + within_s
-        pauses = Backoff(self._doors.random, BACKOFF_S, BACKOFF_MAX_S)
+        deadline_s = self._runtime.clock.monotonic_s() + within_s
+        pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         while True:
             try:
                 return await attempt(deadline_s)
             except Silence as silence:
-                if self._doors.clock.monotonic_s() >= deadline_s:
+                if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise UnavailableError(f"etcd does not answer: {silence}") from None
-                await self._doors.clock.sleep(pauses.next_s())
+                await self._runtime.clock.sleep(pauses.next_s())
 
     async def attempt(self, path: str, request: bytes, deadline_s: float) -> bytes:
         """Let one member execute it, the first that takes it.
@@ -145,14 +145,14 @@ class Client:
         Silence. DiskFullError: it was executed or never will be, and a read tells which. Any other error: nothing was
         done; UnavailableError and OverloadedError when no member has taken it in time.
         """
-        pauses = Backoff(self._doors.random, BACKOFF_S, BACKOFF_MAX_S)
+        pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         while True:
             try:
                 return await self._send(path, request, deadline_s)
             except NotTaken as refusal:
-                if self._doors.clock.monotonic_s() >= deadline_s:
+                if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise refusal.error from None
-            await self._doors.clock.sleep(pauses.next_s())
+            await self._runtime.clock.sleep(pauses.next_s())
 
     async def _send(self, path: str, request: bytes, deadline_s: float) -> bytes:
         channel = await self._connected(deadline_s)
@@ -174,9 +174,9 @@ class Client:
         """As `read`, for a call that etcd offers as a stream alone."""
 
         async def attempt(deadline_s: float) -> bytes:
-            stream = await self.stream(path, request, deadline_s - self._doors.clock.monotonic_s())
+            stream = await self.stream(path, request, deadline_s - self._runtime.clock.monotonic_s())
             try:
-                return await self._doors.tasks.timeout(ATTEMPT_TIMEOUT_S, stream.next())
+                return await self._runtime.tasks.timeout(ATTEMPT_TIMEOUT_S, stream.next())
             except TimeoutError:
                 stream.give_up()
                 raise Silence(f"no reply within {ATTEMPT_TIMEOUT_S} s") from None
@@ -187,7 +187,7 @@ class Client:
 
     async def stream(self, path: str, request: bytes, within_s: float) -> Stream:
         """A two-way stream with its first request sent. UnavailableError, Silence."""
-        channel = await self._connected(self._doors.clock.monotonic_s() + within_s)
+        channel = await self._connected(self._runtime.clock.monotonic_s() + within_s)
         way = await self._way(channel)
         try:
             call = channel.stream_stream(path)(metadata=way.metadata)
@@ -233,12 +233,12 @@ class Client:
             if channel.get_state() is grpc.ChannelConnectivity.READY:
                 return channel
             try:
-                left_s = deadline_s - self._doors.clock.monotonic_s()
-                await self._doors.tasks.timeout(max(0.01, min(left_s, ATTEMPT_TIMEOUT_S)), channel.channel_ready())
+                left_s = deadline_s - self._runtime.clock.monotonic_s()
+                await self._runtime.tasks.timeout(max(0.01, min(left_s, ATTEMPT_TIMEOUT_S)), channel.channel_ready())
                 return channel
             except TimeoutError:
                 self.move_on(channel)
-                if self._doors.clock.monotonic_s() >= deadline_s:
+                if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise UnavailableError(f"etcd cannot be reached at {endpoint}") from None
             except (asyncio.CancelledError, grpc.aio.UsageError):
                 if self._hung_up():

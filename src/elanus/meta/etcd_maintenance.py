@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from elanus.base.errors import Action, ElanusError, UnavailableError
 from elanus.base.limits import MIB
 from elanus.base.protobuf import content, contents, fields, integer, number
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.base.telemetry.events import Events
 from elanus.meta.etcd_client import Client, Options
@@ -85,8 +85,8 @@ class EtcdStatus(NamedTuple):
 class EtcdUpkeep:
     """A connection for these calls alone, as long as its context lasts."""
 
-    def __init__(self, doors: Doors, options: Options) -> None:
-        self._client = Client(doors, options)
+    def __init__(self, runtime: Runtime, options: Options) -> None:
+        self._client = Client(runtime, options)
 
     async def __aenter__(self) -> EtcdUpkeep:
         return self
@@ -143,11 +143,11 @@ class History:
         return revision
 
 
-async def keep_history(doors: Doors, events: Events, upkeep: EtcdUpkeep, kept_s: float) -> None:
+async def keep_history(runtime: Runtime, events: Events, upkeep: EtcdUpkeep, kept_s: float) -> None:
     """Look every `LOOK_S`, for ever."""
     history = History(kept_s)
 
     async def look() -> None:
-        await history.look(upkeep, doors.clock.monotonic_s())
+        await history.look(upkeep, runtime.clock.monotonic_s())
 
-    await Loop(doors, "history of etcd", look, Pace(LOOK_S, LOOK_S, LOOK_S), events).run()
+    await Loop(runtime, "history of etcd", look, Pace(LOOK_S, LOOK_S, LOOK_S), events).run()

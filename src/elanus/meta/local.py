@@ -35,7 +35,7 @@ from elanus.base.errors import (
 )
 from elanus.base.limits import META_TRANSACTION_OPERATIONS_MAX
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.meta.state import State
 from elanus.meta.store import (
     NO_LEASE,
@@ -81,8 +81,8 @@ class _Lease:
 class LocalMetaStore:
     """The MetaStore of one process; without a journal it forgets everything with the process."""
 
-    def __init__(self, doors: Doors, state: State, journal: Journal | None) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, state: State, journal: Journal | None) -> None:
+        self._runtime = runtime
         self._state = state
         self._journal = journal
         self._lock = asyncio.Lock()
@@ -117,7 +117,7 @@ class LocalMetaStore:
             raise OverloadedError(f"{self._waiting} meta transactions are waiting")
         outcome: asyncio.Future[TransactionResult] = open_outcome()
         self._waiting += 1
-        self._doors.tasks.spawn(self._commit_into(outcome, tuple(compares), tuple(operations)), name="meta commit")
+        self._runtime.tasks.spawn(self._commit_into(outcome, tuple(compares), tuple(operations)), name="meta commit")
         return await asyncio.shield(outcome)
 
     async def _commit_into(
@@ -199,16 +199,16 @@ class LocalMetaStore:
         if len(self._leases) >= LEASE_COUNT_MAX:
             raise MetaLimitError(f"{LEASE_COUNT_MAX} leases are held")
         lease, self._next_lease = self._next_lease, self._next_lease + 1
-        held = _Lease(ttl_s, self._doors.clock.monotonic_s() + ttl_s)
+        held = _Lease(ttl_s, self._runtime.clock.monotonic_s() + ttl_s)
         self._leases[lease] = held
-        held.job = self._doors.tasks.spawn(self._end_in_time(lease, held), name=f"meta lease {lease}")
+        held.job = self._runtime.tasks.spawn(self._end_in_time(lease, held), name=f"meta lease {lease}")
         return lease
 
     async def keep_alive(self, lease: int) -> None:
         """See MetaStore."""
         self._check_open()
         held = self._live(lease)
-        held.deadline_s = self._doors.clock.monotonic_s() + held.ttl_s
+        held.deadline_s = self._runtime.clock.monotonic_s() + held.ttl_s
 
     async def revoke(self, lease: int) -> None:
         """See MetaStore."""
@@ -227,15 +227,15 @@ class LocalMetaStore:
 
     async def _end_in_time(self, lease: int, held: _Lease) -> None:
         while self._closed is None:
-            left_s = held.deadline_s - self._doors.clock.monotonic_s()
+            left_s = held.deadline_s - self._runtime.clock.monotonic_s()
             if left_s > 0:
-                await self._doors.clock.sleep(left_s)
+                await self._runtime.clock.sleep(left_s)
                 continue
             try:
                 await self._end(lease, held)
                 return
             except (DiskFullError, OverloadedError):
-                await self._doors.clock.sleep(held.ttl_s)
+                await self._runtime.clock.sleep(held.ttl_s)
 
     async def _end(self, lease: int, ending: _Lease) -> None:
         """Delete the lease's keys in transactions that compare them, lest a key put anew meanwhile be lost."""

@@ -37,7 +37,7 @@ from elanus.base.errors import (
     UnavailableError,
     check,
 )
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import ConflictError, Stored, combine, fetch, replace
 from elanus.meta.records import ShardPointer, decode, encode, shard_key
 from elanus.meta.store import Compare, MetaStore, Transaction, unchanged
@@ -168,7 +168,7 @@ class Manifests:
     """Reads and commits manifests. `right`: under which commits are made, told by their tokens. `recent` is shared by
     all that read through the same store."""
 
-    doors: Doors
+    runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
     right: Right | None = None
@@ -195,7 +195,7 @@ class Manifests:
         if known is not None:
             return known
         file = pointer.record.file
-        manifest = decode(Manifest, await read_verified(self.doors, self.objects, file), file.key)
+        manifest = decode(Manifest, await read_verified(self.runtime, self.objects, file), file.key)
         named = (pointer.record.vchannel, pointer.record.version, pointer.record.token)
         if (manifest.vchannel, manifest.version, manifest.token) != named:
             raise CorruptedError(f"{file.key} is not the manifest {named}")
@@ -207,12 +207,12 @@ class Manifests:
 
         `before` is the version it follows; without one it is a new shard's first.
         """
-        unique = self.doors.random.token()
+        unique = self.runtime.random.token()
         token = unique if self.right is None else self.right.token(unique)
         version = 0 if before is None else before.manifest.version + 1
         manifest = msgspec.structs.replace(manifest, version=version, token=token)
         key = paths.manifest(manifest.collection_id, manifest.vchannel, version, token)
-        file = await write_file(self.doors, self.objects, key, encode(manifest))
+        file = await write_file(self.runtime, self.objects, key, encode(manifest))
         pointer = ShardPointer(
             vchannel=manifest.vchannel,
             collection_id=manifest.collection_id,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.state import State
 
 
-def open_memory(doors: Doors) -> LocalMetaStore:
+def open_memory(runtime: Runtime) -> LocalMetaStore:
     """An empty store."""
-    return LocalMetaStore(doors, State(), None)
+    return LocalMetaStore(runtime, State(), None)

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, StorageError
 from elanus.base.limits import GIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.thread_pools import thread_lock
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite_journal import commit_frames
@@ -79,14 +79,14 @@ class _Opened(NamedTuple):
     items: list[Item]
 
 
-async def open_sqlite(doors: Doors, path: str, bytes_max: int = STORE_BYTES_MAX) -> LocalMetaStore:
+async def open_sqlite(runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_MAX) -> LocalMetaStore:
     """Open or create the store in the file `path` (absolute; its folder is created); it never outgrows `bytes_max`.
 
     InUseError: another process holds it. CorruptedError: its content is damaged, or written by a newer Elanus.
     """
-    opened = await doors.compute.run_io(_open, doors, path, bytes_max)
-    journal = SqliteJournal(doors, path, opened)
-    return LocalMetaStore(doors, State(opened.items, opened.revision + 1), journal)
+    opened = await runtime.compute.run_io(_open, runtime, path, bytes_max)
+    journal = SqliteJournal(runtime, path, opened)
+    return LocalMetaStore(runtime, State(opened.items, opened.revision + 1), journal)
 
 
 class SqliteJournal:
@@ -96,8 +96,8 @@ class SqliteJournal:
     to memory that is no longer its own.
     """
 
-    def __init__(self, doors: Doors, path: str, opened: _Opened) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, path: str, opened: _Opened) -> None:
+        self._runtime = runtime
         self._path = path
         self._connection = opened.connection
         self._in_use = thread_lock()
@@ -106,11 +106,11 @@ class SqliteJournal:
 
     async def write(self, change: WatchBatch) -> None:
         """See Journal."""
-        await self._doors.compute.run_io(_typed, self._path, self._write, change)
+        await self._runtime.compute.run_io(_typed, self._path, self._write, change)
 
     async def close(self) -> None:
         """See Journal."""
-        await self._doors.compute.run_io(_typed, self._path, self._close)
+        await self._runtime.compute.run_io(_typed, self._path, self._close)
 
     def _close(self) -> None:
         with self._in_use:
@@ -154,18 +154,18 @@ class SqliteJournal:
 
 
 # --- opening --------------------------------------------------------------------------------------------------------
-def _open(doors: Doors, path: str, bytes_max: int) -> _Opened:
+def _open(runtime: Runtime, path: str, bytes_max: int) -> _Opened:
     """Blocking. The folder's entry for the file is durable on return."""
     folder = path.rpartition("/")[0]
-    doors.files.make_directory(folder)
-    fresh = not doors.files.exists(path)
-    if not fresh and 0 < doors.files.size(path) < _PAGE_BYTES_MIN:
+    runtime.files.make_directory(folder)
+    fresh = not runtime.files.exists(path)
+    if not fresh and 0 < runtime.files.size(path) < _PAGE_BYTES_MIN:
         raise CorruptedError(f"{path}: cut off")  # sqlite would start anew
     journal = f"{path}-wal"
-    commits = commit_frames(doors.files.read(journal)) if doors.files.exists(journal) else []
+    commits = commit_frames(runtime.files.read(journal)) if runtime.files.exists(journal) else []
     opened = _typed(path, _open_file, path, bytes_max, commits)
     if fresh:
-        doors.files.sync_directory(folder)
+        runtime.files.sync_directory(folder)
     return opened
 
 

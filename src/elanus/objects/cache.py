@@ -37,7 +37,7 @@ from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key
 
@@ -74,10 +74,10 @@ class _Copy(NamedTuple):
 class CachedObjectStore:
     """`ObjectStore` in front of another one. Made by `open_cache`."""
 
-    def __init__(self, doors: Doors, remote: ObjectStore, root: str, limits: CacheLimits) -> None:
+    def __init__(self, runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits) -> None:
         check(root.startswith("/"), f"{root!r} is not an absolute path")
-        self._doors = doors
-        self._files = doors.files
+        self._runtime = runtime
+        self._files = runtime.files
         self._remote = remote
         self._root = root.rstrip("/")
         self._limits = limits
@@ -163,7 +163,7 @@ class CachedObjectStore:
         if fetching is None:
             self.misses += 1
             fetching = self._fetching[name] = open_outcome()
-            self._doors.tasks.spawn(self._fetch_into(fetching, key, name), name=f"fetch {key}")
+            self._runtime.tasks.spawn(self._fetch_into(fetching, key, name), name=f"fetch {key}")
         return await asyncio.shield(fetching)
 
     def local_path(self, key: str) -> str | None:
@@ -185,7 +185,7 @@ class CachedObjectStore:
         try:
             data = await self.map(file.key)
             copy = self._copies.get(name)
-            found = copy.checksum if copy is not None else await self._doors.compute.run_io(_checksum, data)
+            found = copy.checksum if copy is not None else await self._runtime.compute.run_io(_checksum, data)
             if (len(data), found) != (file.size_bytes, file.checksum):
                 await self._drop(name)
                 raise CorruptedError(f"{file.key} is damaged: its checksum is {found:08x}, not {file.checksum:08x}")
@@ -231,7 +231,7 @@ class CachedObjectStore:
             if self.disk_bytes > self._limits.disk_bytes_max:
                 raise DiskFullError(f"{key}: what is in use leaves no room for it")
             copy = await self._copy(key, name, info.size_bytes)
-            mapped = await self._doors.compute.run_io(self._files.map, copy.path)
+            mapped = await self._runtime.compute.run_io(self._files.map, copy.path)
         except (DiskFullError, FileNotFoundError):
             # No room, or the folder was wiped under us: serve without a copy.
             self.disk_bytes -= needed
@@ -245,8 +245,8 @@ class CachedObjectStore:
 
     async def _copy(self, key: str, name: str, size: int) -> _Copy:
         """Fetch the object, some ranges at once, into a file that gets its name when it is whole."""
-        temporary = f"{self._root}/{self._doors.random.token()}{_TEMPORARY}"
-        run_io, files = self._doors.compute.run_io, self._files
+        temporary = f"{self._root}/{self._runtime.random.token()}{_TEMPORARY}"
+        run_io, files = self._runtime.compute.run_io, self._files
         await run_io(files.make_directory, self._root)
         file = await run_io(files.create, temporary)
         try:
@@ -277,8 +277,8 @@ class CachedObjectStore:
         self._copies.move_to_end(name)
         copy = self._copies[name]
         try:
-            mapped = await self._doors.compute.run_io(self._files.map, copy.path)
-            if name not in self._verified and not await self._doors.compute.run_io(_is_whole, mapped, copy):
+            mapped = await self._runtime.compute.run_io(self._files.map, copy.path)
+            if name not in self._verified and not await self._runtime.compute.run_io(_is_whole, mapped, copy):
                 raise FileNotFoundError
         except FileNotFoundError:
             await self._drop(name)
@@ -306,7 +306,7 @@ class CachedObjectStore:
             await self._remove(copy.path)
 
     async def _remove(self, path: str) -> None:
-        await self._doors.compute.run_io(self._files.remove, path)
+        await self._runtime.compute.run_io(self._files.remove, path)
 
     # --- small objects ----------------------------------------------------------------------------------------------
     def _keep_small(self, key: str, data: bytes) -> bytes:
@@ -338,9 +338,9 @@ def _checksum(data: memoryview) -> int:
 
 
 async def open_cache(
-    doors: Doors, remote: ObjectStore, root: str, limits: CacheLimits | None = None
+    runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits | None = None
 ) -> CachedObjectStore:
     """The store `remote` behind the folder `root` (absolute), which one process uses at a time."""
-    store = CachedObjectStore(doors, remote, root, limits or CacheLimits())
-    await doors.compute.run_io(store.prepare)
+    store = CachedObjectStore(runtime, remote, root, limits or CacheLimits())
+    await runtime.compute.run_io(store.prepare)
     return store

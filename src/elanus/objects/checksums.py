@@ -14,7 +14,7 @@ import numpy.typing as npt
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import KIB, MIB
-from elanus.base.runtime.interfaces import Doors, ReadFile
+from elanus.base.runtime.interfaces import ReadFile, Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectNotFoundError, ObjectStore, buffers, size_of
 
@@ -33,21 +33,21 @@ def checksum(data: Content) -> int:
     return state
 
 
-async def write_file(doors: Doors, store: ObjectStore, key: str, data: Content) -> FileRef:
+async def write_file(runtime: Runtime, store: ObjectStore, key: str, data: Content) -> FileRef:
     """Put the object and return what a manifest says of it. Errors of `ObjectStore.put`."""
-    ref = FileRef(key, size_of(data), await _checksum(doors, data))
+    ref = FileRef(key, size_of(data), await _checksum(runtime, data))
     await store.put(key, data)
     return ref
 
 
-async def read_verified(doors: Doors, store: ObjectStore, ref: FileRef) -> bytes:
+async def read_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> bytes:
     """The object's bytes. CorruptedError unless they are what was written; ObjectNotFoundError."""
     data = await store.get(ref.key)
-    await _verify(doors, ref, data)
+    await _verify(runtime, ref, data)
     return data
 
 
-async def map_verified(doors: Doors, store: ObjectStore, ref: FileRef) -> memoryview:
+async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> memoryview:
     """The object as read-only memory, read through once. CorruptedError; ObjectNotFoundError.
 
     A large one is read piece by piece, not through the mapping: the bytes end up in the system's cache, and only what
@@ -60,12 +60,12 @@ async def map_verified(doors: Doors, store: ObjectStore, ref: FileRef) -> memory
     state = 0
     for offset in range(0, ref.size_bytes, READ_BYTES):
         piece = await store.get_range(ref.key, offset, READ_BYTES)
-        state = await doors.compute.run_io(crc32, piece, state)
+        state = await runtime.compute.run_io(crc32, piece, state)
     _check_checksum(ref, state)
     return data
 
 
-async def read_own(doors: Doors, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
+async def read_own(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
     """The object's bytes in memory that is the caller's alone, to be changed at will. CorruptedError;
     ObjectNotFoundError."""
     _check_size(ref, len(await store.map(ref.key)))  # which brings a remote object near
@@ -77,31 +77,31 @@ async def read_own(doors: Doors, store: ObjectStore, ref: FileRef) -> npt.NDArra
 
     for offset in range(0, ref.size_bytes, READ_BYTES):
         piece = await store.get_range(ref.key, offset, READ_BYTES)
-        state = await doors.compute.run_io(take, piece, offset, state)
+        state = await runtime.compute.run_io(take, piece, offset, state)
     _check_checksum(ref, state)
     return own
 
 
-async def open_local(doors: Doors, store: ObjectStore, ref: FileRef) -> ReadFile | None:
+async def open_local(runtime: Runtime, store: ObjectStore, ref: FileRef) -> ReadFile | None:
     """The object's local file for reading in pieces, where it has one; nothing is verified. ObjectNotFoundError."""
     path = store.local_path(ref.key)
     if path is None:
         return None
     try:
-        return await doors.compute.run_io(doors.files.open, path)
+        return await runtime.compute.run_io(runtime.files.open, path)
     except FileNotFoundError:
         raise ObjectNotFoundError(f"object {ref.key} not found") from None
 
 
-async def _checksum(doors: Doors, data: Content) -> int:
+async def _checksum(runtime: Runtime, data: Content) -> int:
     if size_of(data) <= INLINE_BYTES_MAX:
         return checksum(data)
-    return await doors.compute.run_io(checksum, data)
+    return await runtime.compute.run_io(checksum, data)
 
 
-async def _verify(doors: Doors, ref: FileRef, data: bytes | memoryview) -> None:
+async def _verify(runtime: Runtime, ref: FileRef, data: bytes | memoryview) -> None:
     _check_size(ref, size_of(data))
-    _check_checksum(ref, await _checksum(doors, data))
+    _check_checksum(ref, await _checksum(runtime, data))
 
 
 def _check_size(ref: FileRef, size_bytes: int) -> None:

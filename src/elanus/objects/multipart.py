@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
 
 PART_BYTES: Final = 8 * MIB
@@ -37,8 +37,8 @@ class CopiesUnsafeError(StorageError):
 class PartsSender:
     """Sends objects in parts through `store`, a store of obstore's that repeats each request by itself."""
 
-    def __init__(self, doors: Doors, library: Any, store: Any) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, library: Any, store: Any) -> None:
+        self._runtime = runtime
         self._library = library
         self._store = store
         self._proven = False
@@ -75,4 +75,4 @@ class PartsSender:
             await self.forget(*names)
 
     def _passing_name(self) -> str:
-        return paths.spill(self._doors.clock.now_ms() + PASSING_MS, self._doors.random.token())
+        return paths.spill(self._runtime.clock.now_ms() + PASSING_MS, self._runtime.random.token())

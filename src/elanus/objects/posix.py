@@ -24,7 +24,7 @@ from typing import Final
 
 from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, check
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.store import (
     Content,
     ObjectExistsError,
@@ -51,25 +51,25 @@ OnFailure = Callable[[StorageError], None]
 
 
 async def open_posix(
-    doors: Doors, root: str, on_failure: OnFailure | None = None, *, shared: bool = False
+    runtime: Runtime, root: str, on_failure: OnFailure | None = None, *, shared: bool = False
 ) -> PosixObjectStore:
     """Open the store in folder `root` (absolute), which one process owns at a time. Removes leftover temporaries.
 
     `on_failure` hears once, on the event loop, that the store takes no more puts. `shared`: several processes of one
     machine use the folder at once, so that temporaries may be in use and stay.
     """
-    store = PosixObjectStore(doors, root, on_failure)
-    await doors.compute.run_io(store.prepare, shared)
+    store = PosixObjectStore(runtime, root, on_failure)
+    await runtime.compute.run_io(store.prepare, shared)
     return store
 
 
 class PosixObjectStore:
     """See the module's head. Made by `open_posix`."""
 
-    def __init__(self, doors: Doors, root: str, on_failure: OnFailure | None = None) -> None:
+    def __init__(self, runtime: Runtime, root: str, on_failure: OnFailure | None = None) -> None:
         check(root.startswith("/"), f"{root!r} is not an absolute path")
-        self._doors = doors
-        self._files = doors.files
+        self._runtime = runtime
+        self._files = runtime.files
         self._root = root.rstrip("/")
         self._temporary = f"{self._root}/{_TEMPORARY}"
         self._folders: set[str] = set()
@@ -87,7 +87,7 @@ class PosixObjectStore:
     async def put(self, key: str, data: Content) -> None:
         """See ObjectStore."""
         try:
-            await self._doors.compute.run_io(self._put, key, data)
+            await self._runtime.compute.run_io(self._put, key, data)
         except StorageError as error:
             if self._on_failure is not None:
                 tell, self._on_failure = self._on_failure, None
@@ -96,27 +96,27 @@ class PosixObjectStore:
 
     async def get(self, key: str) -> bytes:
         """See ObjectStore."""
-        return await self._doors.compute.run_io(self._read, key, 0, None)
+        return await self._runtime.compute.run_io(self._read, key, 0, None)
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         """See ObjectStore."""
-        return await self._doors.compute.run_io(self._read, key, offset, length)
+        return await self._runtime.compute.run_io(self._read, key, offset, length)
 
     async def list(self, prefix: str) -> list[str]:
         """See ObjectStore."""
-        return await self._doors.compute.run_io(self._list, prefix)
+        return await self._runtime.compute.run_io(self._list, prefix)
 
     async def delete(self, key: str) -> None:
         """See ObjectStore."""
-        await self._doors.compute.run_io(self._files.remove, self._path(key))
+        await self._runtime.compute.run_io(self._files.remove, self._path(key))
 
     async def stat(self, key: str) -> ObjectInfo | None:
         """See ObjectStore."""
-        return await self._doors.compute.run_io(self._stat, key)
+        return await self._runtime.compute.run_io(self._stat, key)
 
     async def map(self, key: str) -> memoryview:
         """See ObjectStore."""
-        return await self._doors.compute.run_io(self._map, key)
+        return await self._runtime.compute.run_io(self._map, key)
 
     def local_path(self, key: str) -> str | None:
         """See ObjectStore."""
@@ -140,7 +140,7 @@ class PosixObjectStore:
 
     def _write_and_name(self, path: str, data: Content) -> bool:
         """Whether the name was free. The content is durable, the name is not yet."""
-        temporary = f"{self._temporary}/{self._doors.random.token()}"
+        temporary = f"{self._temporary}/{self._runtime.random.token()}"
         try:
             file = self._files.create(temporary)
             try:

@@ -28,7 +28,7 @@ import msgspec
 from elanus.base.errors import StorageError
 from elanus.base.limits import GIB, KIB, MIB
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
 from elanus.objects.multipart import PART_BYTES, PART_RETRIES_MAX, PARTS_AT_ONCE, CopiesUnsafeError, PartsSender
 from elanus.objects.store import (
@@ -76,7 +76,7 @@ class MissingLibraryError(StoreRefusesError):
     """The optional library behind a remote object store is not installed."""
 
 
-class StorePatience(msgspec.Struct, frozen=True, kw_only=True):
+class StoreTimeouts(msgspec.Struct, frozen=True, kw_only=True):
     """How long to wait for a store."""
 
     attempt_s: float = 5.0
@@ -143,8 +143,8 @@ class _Received:
 class RemoteObjectStore:
     """See the module's head. Made by `open_remote`."""
 
-    def __init__(self, doors: Doors, location: Location, patience: StorePatience) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, location: Location, patience: StoreTimeouts) -> None:
+        self._runtime = runtime
         self._patience = patience
         self._name = f"{location.scheme}://{location.bucket}"
         self._library, self._store = connect_library(location)
@@ -165,19 +165,19 @@ class RemoteObjectStore:
 
         async def whole() -> None:
             put = self._library.put_async(self._store, key, content, mode="create", use_multipart=False)
-            began_s = self._doors.clock.monotonic_s()
+            began_s = self._runtime.clock.monotonic_s()
             try:
                 await self._in_time(key, put, size)
             except _TimeOut:
-                self._pace.missed(began_s, self._doors.clock.monotonic_s())
+                self._pace.missed(began_s, self._runtime.clock.monotonic_s())
                 raise
-            self._pace.arrived(size, self._doors.clock.monotonic_s() - began_s)
+            self._pace.arrived(size, self._runtime.clock.monotonic_s() - began_s)
 
         attempt: Callable[[], Awaitable[None]]
         attempt, in_parts = whole, self._in_parts(key, parts, size)
         patience_s = self._patience.calls_s + size / self._pace.bytes_per_s
-        pauses = Backoff(self._doors.random, _BACKOFF_S, _BACKOFF_MAX_S)
-        deadline_s = self._doors.clock.monotonic_s() + patience_s
+        pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
+        deadline_s = self._runtime.clock.monotonic_s() + patience_s
         while True:
             try:
                 await self._call(key, attempt)
@@ -195,9 +195,9 @@ class RemoteObjectStore:
                 raise StoreRefusesError(f"{self._name}: there is no such bucket") from None
             except _Trouble as unknown:
                 attempt, trouble = in_parts or whole, unknown.message
-            if self._doors.clock.monotonic_s() >= deadline_s:
+            if self._runtime.clock.monotonic_s() >= deadline_s:
                 raise StorageError(f"{self._name}: object {key} may or may not be stored: {trouble}")
-            await self._doors.clock.sleep(pauses.next_s())
+            await self._runtime.clock.sleep(pauses.next_s())
 
     def _in_parts(self, key: str, parts: Sequence[memoryview], size: int) -> Callable[[], Awaitable[None]] | None:
         """How to put the object in parts; None where it is sent whole. The names of the log are contested, so they rest
@@ -211,7 +211,7 @@ class RemoteObjectStore:
             if self._sender is None:
                 # They share the link.
                 part_s = self._patience.attempt_s + PARTS_AT_ONCE * PART_BYTES / self._patience.bytes_per_s_min
-                self._sender = PartsSender(self._doors, *connect_library(self._location, repeats_after_s=part_s))
+                self._sender = PartsSender(self._runtime, *connect_library(self._location, repeats_after_s=part_s))
             passing = passing or await self._sender.send(parts)
             try:
                 await self._in_time(key, self._library.copy_async(self._store, passing, key, overwrite=False), size)
@@ -311,8 +311,8 @@ class RemoteObjectStore:
         """A call that changes nothing when done twice. StorageError when the store does not answer in time.
 
         An attempt that moved `place` on has earned the next one all patience anew."""
-        clock, calls_s = self._doors.clock, self._patience.calls_s
-        pauses = Backoff(self._doors.random, _BACKOFF_S, _BACKOFF_MAX_S)
+        clock, calls_s = self._runtime.clock, self._patience.calls_s
+        pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         deadline_s, reached = clock.monotonic_s() + calls_s, place()
         while True:
             try:
@@ -325,7 +325,7 @@ class RemoteObjectStore:
                     deadline_s, reached = clock.monotonic_s() + calls_s, place()
                 elif clock.monotonic_s() >= deadline_s:
                     raise StorageError(trouble.message) from None
-            await self._doors.clock.sleep(pauses.next_s())
+            await self._runtime.clock.sleep(pauses.next_s())
 
     async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """One attempt. ObjectNotFoundError, ObjectExistsError, StorageError; `_Trouble`: worth another."""
@@ -345,7 +345,7 @@ class RemoteObjectStore:
             return await answer
 
         try:
-            return await self._doors.tasks.timeout(limit_s, wait())
+            return await self._runtime.tasks.timeout(limit_s, wait())
         except TimeoutError:
             raise _TimeOut(f"{self._name}: no answer for {key} within {limit_s:.0f} s") from None
 
@@ -400,9 +400,9 @@ class _RangeError(StorageError):
     """The range asked for begins at or beyond the object's end."""
 
 
-async def open_remote(doors: Doors, location: Location, patience: StorePatience | None = None) -> RemoteObjectStore:
+async def open_remote(runtime: Runtime, location: Location, patience: StoreTimeouts | None = None) -> RemoteObjectStore:
     """Connect. MissingLibraryError; StoreRefusesError: scheme or options are wrong. See `objects.probe` for trust."""
-    return RemoteObjectStore(doors, location, patience or StorePatience())
+    return RemoteObjectStore(runtime, location, patience or StoreTimeouts())
 
 
 def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tuple[Any, Any]:

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import msgspec
 import numpy as np
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.model.segment import FileRef, IndexFile, SegmentEntry, TextFile
 from elanus.model.timestamp import TIMESTAMP_MAX
@@ -68,7 +68,7 @@ class SourceShard:
 
 
 async def adopted(
-    doors: Doors,
+    runtime: Runtime,
     carrier: Carrier,
     entry: SegmentEntry,
     origin: SourceShard,
@@ -78,7 +78,7 @@ async def adopted(
     """The segment at its new place; None when it shows no row. `index_ids`: new ids of the indexes that come along, by
     the old ones."""
     data = await carrier.read(entry.scalars)
-    marks, changed = await doors.compute.run_io(_marked, data, entry, origin)
+    marks, changed = await runtime.compute.run_io(_marked, data, entry, origin)
     if (marks != TIMESTAMP_MAX).all():
         return None
     folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)

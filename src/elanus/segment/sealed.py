@@ -4,7 +4,7 @@ Data never changes; two things beside it do. `deleted_at` is lowered in place (s
 safe), and `deletes_through` follows: every delete of the shard up to it has been applied. The set of built indexes is
 replaced in one assignment when one is added; a field that lacks its index may have an interim one.
 
-Keys and deletes are in memory for good. All else is in files, which a query node may send away (`segment.shelf`).
+Keys and deletes are in memory for good. All else is in files, which a query node may send away (`segment.file_cache`).
 """
 
 from __future__ import annotations
@@ -48,8 +48,9 @@ class BuiltScalar(NamedTuple):
 
 
 class SealedSegment:
-    """A loaded segment; also its own `Reader`. Where files may leave, whoever asks does so within `shelf.read`, and
-    `far_rows` has the vectors, by field, that can be read a few at a time; `texts` what TEXT fields have places in."""
+    """A loaded segment; also its own `Reader`. Where files may leave, whoever asks does so within `file_cache.read`,
+    and `far_rows` has the vectors, by field, that can be read a few at a time; `texts` what TEXT fields have places
+    in."""
 
     def __init__(
         self,

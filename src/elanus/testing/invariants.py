@@ -218,7 +218,7 @@ class SealedRow(NamedTuple):
 
 async def _sealed_rows(world: World, entry: SegmentEntry, schema: CollectionSchema) -> list[SealedRow]:
     process = world.process
-    segment = await open_segment(process.doors, process.objects, entry, schema)
+    segment = await open_segment(process.runtime, process.objects, entry, schema)
     marks = [TIMESTAMP_MAX] * segment.row_count if segment.deleted_at is None else segment.deleted_at.tolist()
     keys = _values(Column(segment.keys))
     stamps = segment.timestamps.tolist()
@@ -227,7 +227,7 @@ async def _sealed_rows(world: World, entry: SegmentEntry, schema: CollectionSche
     if (min(stamps), max(stamps)) != (entry.timestamp_min, entry.timestamp_max):
         raise Violation(f"segment {entry.segment_id}: the manifest gives other timestamps than the file")
     for file in entry.indexes:
-        await map_verified(process.doors, process.objects, file.file)
+        await map_verified(process.runtime, process.objects, file.file)
     return [
         SealedRow(RowVersion(key, stamp, entry.partition_id), mark)
         for key, stamp, mark in zip(keys, stamps, marks, strict=True)
@@ -239,7 +239,7 @@ async def _file_deletes(world: World, manifest: Manifest, after: Position) -> li
     found = []
     for file in manifest.deletes:
         if file.through > after:
-            data = await read_verified(world.process.doors, world.process.objects, file.file)
+            data = await read_verified(world.process.runtime, world.process.objects, file.file)
             deletes = decode_deletes(data, file.file.key)
             stamps, scopes = deletes.timestamps.tolist(), deletes.partition_ids.tolist()
             found += [Delete(*one) for one in zip(_values(deletes.keys), stamps, scopes, strict=True)]
@@ -304,7 +304,7 @@ async def check_quiet(world: World) -> None:
 async def check_shard(world: World, collection: Collection, vchannel: str, truth: ShardTruth) -> None:
     """T4, T5, T7 and T9 of the committed manifests of one shard."""
     process = world.process
-    manifests = Manifests(process.doors, process.meta, process.objects)
+    manifests = Manifests(process.runtime, process.meta, process.objects)
     for _ in range(_ATTEMPTS_MAX):
         # First: it may move on with a manifest that is committed after the next line.
         replay_from = await fetch(world.meta, ReplayFrom, replay_key(pchannel_of(vchannel)))
@@ -331,7 +331,7 @@ async def _previous(world: World, head: Head) -> list[Manifest]:
     ref: FileRef | None = head.pointer.record.previous
     if ref is None:
         return []
-    data = await read_verified(world.process.doors, world.process.objects, ref)
+    data = await read_verified(world.process.runtime, world.process.objects, ref)
     return [decode(Manifest, data, ref.key)]
 
 
@@ -418,10 +418,10 @@ async def check_answers(
     world: World, collection: Collection, vchannel: str, truth: ShardTruth, load: LoadRecord
 ) -> None:
     """T1, T4, T6: reads of the shard at every readable moment, and now, see each row that they must, once."""
-    head = await Manifests(world.process.doors, world.process.meta, world.process.objects).read(vchannel)
+    head = await Manifests(world.process.runtime, world.process.meta, world.process.objects).read(vchannel)
     readable_from = 0 if head is None else head.manifest.readable_from
     for at in (0, *truth.moments(readable_from)):
-        now_ms = world.process.doors.clock.now_ms()
+        now_ms = world.process.runtime.clock.now_ms()
         expiry = expiry_of_rows(collection.properties, collection.schema, now_ms)
         read = ShardRead(vchannel=vchannel, level=ConsistencyLevel.STRONG, at_timestamp=at, expiry=expiry)
         expected = truth.living(truth.alive(at or TIMESTAMP_MAX, load.partition_ids), 1000 * now_ms)
@@ -447,7 +447,7 @@ async def _status_of_newest(world: World, head: Head | None, vchannel: str) -> S
         status = await world.process.streaming.status(vchannel)
         if status.flushed_through >= through:
             return status
-        await world.process.doors.clock.sleep(_HEARS_WITHIN_S / _ATTEMPTS_MAX)
+        await world.process.runtime.clock.sleep(_HEARS_WITHIN_S / _ATTEMPTS_MAX)
     raise Violation(f"T7: {vchannel} is flushed through {through}, and its owner holds {status.flushed_through}")
 
 

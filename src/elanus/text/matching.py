@@ -94,7 +94,7 @@ class Phrase:
         )
         stands = Stands(_read_only(occurrences.texts), _read_only(occurrences.positions))
         if len(stands.texts) < COMPILED_MIN or stands.positions.dtype != np.uint16:
-            return texts_with_phrase.twin(stands, asked, occurrences.text_count).view(np.bool_)
+            return texts_with_phrase.reference(stands, asked, occurrences.text_count).view(np.bool_)
         return texts_with_phrase.soon(stands, asked, occurrences.text_count).view(np.bool_)
 
 

@@ -16,7 +16,7 @@ import msgspec
 
 from elanus.base.errors import FencedError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.log import Confirm, Log, LogWriter, OpenReport, PlacingWriter, StoredAt, TruncatedError
 
@@ -31,10 +31,10 @@ class StoredRecord(msgspec.Struct, frozen=True):
     offset: int
     size_bytes: int
 
-    async def read(self, doors: Doors) -> bytes:
+    async def read(self, runtime: Runtime) -> bytes:
         """The bytes. TruncatedError when nobody lacks them any more."""
         try:
-            return await doors.compute.run_io(doors.files.read, self.path, self.offset, self.size_bytes)
+            return await runtime.compute.run_io(runtime.files.read, self.path, self.offset, self.size_bytes)
         except FileNotFoundError:
             raise TruncatedError(f"{self.path} was truncated") from None
 

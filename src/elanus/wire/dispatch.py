@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, run_weighed
 from elanus.model.caller import Caller
 from elanus.model.errors import BadParameterError, CallerError, ReadTimeoutError, RequestError
@@ -60,10 +60,10 @@ class Gate(Protocol):
 class Calls:
     """The table, bound to a frontend. Without a gate everybody may do everything, and nobody is asked for a name."""
 
-    def __init__(self, frontend: Frontend, doors: Doors, *, report: Report, observe: Observe) -> None:
+    def __init__(self, frontend: Frontend, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self.gate: Gate | None = None
         self._frontend = frontend
-        self._doors = doors
+        self._runtime = runtime
         self._report = report
         self._observe = observe
         self._running: set[asyncio.Future[Any]] = set()
@@ -86,9 +86,9 @@ class Calls:
         """The response to a request; None for bytes that are no such request. Raises nothing but cancellation and, for
         callers who may not, CallerError."""
         call, request, code = CALLS[name], None, 0
-        started_s = self._doors.clock.monotonic_s()
+        started_s = self._runtime.clock.monotonic_s()
         try:
-            compute = self._doors.compute
+            compute = self._runtime.compute
             user = await self.identify(caller)
             request = await run_weighed(compute, _DECODED_BYTE_US * len(data), call.decode, data, caller.database)
             reply = await self._handle(call, request, user)
@@ -115,7 +115,7 @@ class Calls:
             self._report(error)
             return in_response(self._status_numbers[name], internal_status())
         finally:
-            self._observe(name, code, self._doors.clock.monotonic_s() - started_s)
+            self._observe(name, code, self._runtime.clock.monotonic_s() - started_s)
 
     async def _handle(self, call: Call, request: Any, user: str) -> Any:
         """The reply, if whoever calls may make the call and there is quota left for it."""
@@ -140,7 +140,7 @@ class Calls:
     async def make(self, caller: Caller, call: Call, request: Any) -> Any:
         """The same of a call that need not stand in the table."""
         code = INTERNAL_CODE
-        started_s = self._doors.clock.monotonic_s()
+        started_s = self._runtime.clock.monotonic_s()
         try:
             user = await self.identify(caller)
             handling = self._handle(call, request, user)
@@ -151,7 +151,7 @@ class Calls:
             code = error.code
             raise
         finally:
-            self._observe(call.name, code, self._doors.clock.monotonic_s() - started_s)
+            self._observe(call.name, code, self._runtime.clock.monotonic_s() - started_s)
 
     async def exchange(self, caller: Caller, name: str, fields: dict[str, Any], database: str) -> Any:
         """The response message to a request message of these fields; raises its status as an error."""
@@ -169,7 +169,7 @@ class Calls:
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._running.add(outcome)
         outcome.add_done_callback(self._running.discard)
-        self._doors.tasks.spawn(_settle(outcome, work), name=f"wire {name}")
+        self._runtime.tasks.spawn(_settle(outcome, work), name=f"wire {name}")
         return await asyncio.shield(outcome)
 
     async def finish(self, within_s: float) -> None:

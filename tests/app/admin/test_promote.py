@@ -12,10 +12,10 @@ import pytest
 from pymilvus import MilvusClient
 
 from tests.support.filled import create, stored_words, worded_rows
-from tests.support.servers import DrillServer, elanus, wait_for_address
+from tests.support.servers import LocalServer, elanus, wait_for_address
 from tests.support.services import BUCKET, Radosgw, Service, s3_environment, start_etcd
 
-pytestmark = pytest.mark.drill
+pytestmark = pytest.mark.extended
 
 ROWS, DIM = 400, 8
 
@@ -58,7 +58,7 @@ def stored(client: MilvusClient) -> dict[int, str]:
 EXPECTED = {number: f"w{number}" for number in range(ROWS) if number % 10}
 
 
-def test_there_and_back(etcd: Service, store_url: str, tmp_path: Path, serve: Callable[..., DrillServer]) -> None:
+def test_there_and_back(etcd: Service, store_url: str, tmp_path: Path, serve: Callable[..., LocalServer]) -> None:
     folder = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", store_url)
     server = serve(folder=folder)
@@ -107,7 +107,7 @@ def test_there_and_back(etcd: Service, store_url: str, tmp_path: Path, serve: Ca
     client.close()
 
 
-def test_killed_anywhere_it_goes_on(etcd: Service, tmp_path: Path, serve: Callable[..., DrillServer]) -> None:
+def test_killed_anywhere_it_goes_on(etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]) -> None:
     folder = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", f"file://{tmp_path / 'shared'}")
     server = serve(folder=folder)
@@ -132,7 +132,7 @@ def test_killed_anywhere_it_goes_on(etcd: Service, tmp_path: Path, serve: Callab
 
 
 def test_a_damaged_file_stops_the_move_and_the_folder_lives_on(
-    etcd: Service, tmp_path: Path, serve: Callable[..., DrillServer]
+    etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]
 ) -> None:
     folder = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", f"file://{tmp_path / 'shared'}")

@@ -16,7 +16,7 @@ from elanus.app.admin.catalog_replay import Draft
 from elanus.app.admin.rebuild import rebuild_meta
 from elanus.app.admin.store_migration import TransferError
 from elanus.base.errors import CorruptedError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch, fetch_all, fetch_channel
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.memory import open_memory
@@ -239,10 +239,10 @@ def entry(file: FileRef) -> SegmentEntry:
     return SegmentEntry(9, 1, 1, 0, ORIGIN, 1, 2, file)
 
 
-async def store_of_a_lost_cluster(doors: Doors) -> MemoryObjectStore:
+async def store_of_a_lost_cluster(runtime: Runtime) -> MemoryObjectStore:
     """Term 3 wrote 40 records, of which the first 20 are truncated; the snapshot is of before."""
     store = MemoryObjectStore()
-    log = ObjectLog(doors, store)
+    log = ObjectLog(runtime, store)
     writer = await log.open(PCHANNEL, 3, ORIGIN, confirmed)
     shard = vchannel_name(PCHANNEL, 7, 0)
     for number in range(40):
@@ -271,14 +271,14 @@ async def confirmed() -> None: ...
 
 
 def test_a_catalog_is_made_again_however_often_that_is_interrupted() -> None:
-    async def main(doors: Doors) -> None:
-        store = await store_of_a_lost_cluster(doors)
-        meta = Fragile(doors, State(), None)
+    async def main(runtime: Runtime) -> None:
+        store = await store_of_a_lost_cluster(runtime)
+        meta = Fragile(runtime, State(), None)
         said: list[str] = []
         for left in range(20):
             meta.left = left
             try:
-                made = await rebuild_meta(doors, meta, store, ObjectLog(doors, store), said.append)
+                made = await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), said.append)
                 break
             except UnavailableError:
                 assert await fetch(meta, Cluster, CLUSTER) is None
@@ -300,30 +300,30 @@ def test_a_catalog_is_made_again_however_often_that_is_interrupted() -> None:
         bound = await fetch(meta, TimestampBound, TIMESTAMP_BOUND)
         assert ids is not None and ids.record.value > 99 and bound is not None and bound.record.value > 1040
         # The next owner opens as after any other.
-        after_that = ObjectLog(doors, store)
+        after_that = ObjectLog(runtime, store)
         await after_that.open(PCHANNEL, channel.owner.record.term + 1, Position(3, 19, 0), confirmed)
         assert len([one async for one in after_that.read(PCHANNEL, Position(3, 19, 0))]) == 21
         with pytest.raises(TransferError, match="complete"):
-            await rebuild_meta(doors, meta, store, ObjectLog(doors, store), said.append)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), said.append)
 
     run(main)
 
 
 def test_it_is_refused_where_something_runs_or_nothing_is_left() -> None:
-    async def main(doors: Doors) -> None:
-        meta, store = open_memory(doors), MemoryObjectStore()
+    async def main(runtime: Runtime) -> None:
+        meta, store = open_memory(runtime), MemoryObjectStore()
         with pytest.raises(TransferError, match="no snapshot"):
-            await rebuild_meta(doors, meta, store, ObjectLog(doors, store), print)
-        store = await store_of_a_lost_cluster(doors)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), print)
+        store = await store_of_a_lost_cluster(runtime)
         for name in await store.list("collection/"):
             if name.endswith("there") or "bb" in name or "aa" in name:
                 await store.delete(name)
         with pytest.raises(CorruptedError, match="no manifest whose files are all there"):
-            await rebuild_meta(doors, meta, store, ObjectLog(doors, store), print)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), print)
         record = NodeRecord(role="query", node_id=1)
         await meta.transact((), (Put(record.key, encode(record)),))
         with pytest.raises(TransferError, match="running"):
-            await rebuild_meta(doors, meta, store, ObjectLog(doors, store), print)
+            await rebuild_meta(runtime, meta, store, ObjectLog(runtime, store), print)
 
     run(main)
 
@@ -331,13 +331,15 @@ def test_it_is_refused_where_something_runs_or_nothing_is_left() -> None:
 def test_another_log_than_the_clusters_is_refused() -> None:
     """A young cluster has flushed nothing: an empty log would be taken for its own, and its rows be lost."""
 
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         store = MemoryObjectStore()
         records = [Cluster(cluster_id="old"), LogRecord(url="kafka://broker/prod"), ReplayFrom(name=PCHANNEL)]
         values = tuple((record.key, encode(record)) for record in records)
         await store.put(paths.catalog_snapshot(1, "ab"), encode(CatalogSnapshot(9, values)))
         with pytest.raises(TransferError, match="was on kafka://broker/prod, not on store://"):
-            await rebuild_meta(doors, open_memory(doors), store, ObjectLog(doors, store), print, log_url="store://")
+            await rebuild_meta(
+                runtime, open_memory(runtime), store, ObjectLog(runtime, store), print, log_url="store://"
+            )
 
     run(main)
 
@@ -369,7 +371,7 @@ def wait_for_snapshot(objects: Path, key: str) -> None:
         time.sleep(0.1)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_etcd_is_wiped_and_every_row_is_there(tmp_path: Path) -> None:
     objects = tmp_path / "shared"
     first, second = tmp_path / "first", tmp_path / "second"

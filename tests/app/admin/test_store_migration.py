@@ -9,7 +9,7 @@ import pytest
 
 from elanus.app.admin.store_migration import Stores, TransferError, transfer
 from elanus.app.server.cluster_id import MovedError, settle_log
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch, fetch_channel
 from elanus.meta.memory import open_memory
 from elanus.meta.records import (
@@ -44,31 +44,31 @@ SHARD = vchannel_name(PCHANNEL, 7, 0)
 TERM, RECORDS = 3, 6
 
 
-def broker_log(doors: Doors, _: ObjectStore) -> Log:
-    return BrokerLog(doors, HostileBroker(doors, StoredTopics(), Trouble(copies=0.3, delay_s=0.003)))
+def broker_log(runtime: Runtime, _: ObjectStore) -> Log:
+    return BrokerLog(runtime, HostileBroker(runtime, StoredTopics(), Trouble(copies=0.3, delay_s=0.003)))
 
 
-def file_log(doors: Doors, _: ObjectStore) -> Log:
-    return FileLog(doors, f"/{doors.random.token()}/wal")
+def file_log(runtime: Runtime, _: ObjectStore) -> Log:
+    return FileLog(runtime, f"/{runtime.random.token()}/wal")
 
 
-KINDS: dict[str, tuple[str, Callable[[Doors, ObjectStore], Log]]] = {
+KINDS: dict[str, tuple[str, Callable[[Runtime, ObjectStore], Log]]] = {
     "": ("", file_log),
     "objects": ("store://", ObjectLog),
     "broker": ("kafka://broker/prefix", broker_log),
 }
 
 
-def empty(doors: Doors, kind: str) -> Stores:
+def empty(runtime: Runtime, kind: str) -> Stores:
     """Nothing yet, with such a log."""
     objects = MemoryObjectStore()
     url, make = KINDS[kind]
-    return Stores(f"a store on {kind or 'files'}", open_memory(doors), objects, make(doors, objects), url)
+    return Stores(f"a store on {kind or 'files'}", open_memory(runtime), objects, make(runtime, objects), url)
 
 
-async def filled(doors: Doors, kind: str, flushed: int = RECORDS) -> Stores:
+async def filled(runtime: Runtime, kind: str, flushed: int = RECORDS) -> Stores:
     """A stopped store, whose manifest covers so many records of the log."""
-    store = empty(doors, kind)
+    store = empty(runtime, kind)
 
     async def confirmed() -> None: ...
 
@@ -77,7 +77,7 @@ async def filled(doors: Doors, kind: str, flushed: int = RECORDS) -> Stores:
         await writer.append([encode_record(WriteRecord(SHARD, 1000 + number, 0))])
     through = Position(TERM, flushed - 1, 0)
     manifest = Manifest(vchannel=SHARD, collection_id=7, version=0, token="ab", term=TERM, flushed_through=through)
-    file = await write_file(doors, store.objects, paths.manifest(7, SHARD, 0, "ab"), encode(manifest))
+    file = await write_file(runtime, store.objects, paths.manifest(7, SHARD, 0, "ab"), encode(manifest))
     records: list[CatalogRecord] = [Cluster(cluster_id="old"), TimestampBound(value=2000)]
     records += [Pchannel(name=PCHANNEL, term=TERM), ReplayFrom(name=PCHANNEL)]
     records.append(
@@ -90,9 +90,9 @@ async def filled(doors: Doors, kind: str, flushed: int = RECORDS) -> Stores:
 @pytest.mark.parametrize("target_kind", KINDS)
 @pytest.mark.parametrize("source_kind", KINDS)
 def test_a_store_goes_on_with_the_other_log(source_kind: str, target_kind: str) -> None:
-    async def main(doors: Doors) -> None:
-        source, target = await filled(doors, source_kind), empty(doors, target_kind)
-        await transfer(doors, source, target, str)
+    async def main(runtime: Runtime) -> None:
+        source, target = await filled(runtime, source_kind), empty(runtime, target_kind)
+        await transfer(runtime, source, target, str)
         channel = await fetch_channel(target.meta, PCHANNEL)
         assert channel is not None and channel.owner.record.term > TERM
 
@@ -104,7 +104,7 @@ def test_a_store_goes_on_with_the_other_log(source_kind: str, target_kind: str) 
         assert [one async for one in target.log.read(PCHANNEL, replay_from)] == []
         assert await fetch(target.meta, ShardPointer, shard_key(SHARD)) is not None
         with pytest.raises(TransferError, match="complete already"):
-            await transfer(doors, source, target, str)
+            await transfer(runtime, source, target, str)
         if target.log_url:
             await settle_log(target.meta, target.log_url)
             with pytest.raises(MovedError, match=target.log_url):
@@ -115,30 +115,30 @@ def test_a_store_goes_on_with_the_other_log(source_kind: str, target_kind: str) 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_what_is_not_flushed_stays(kind: str) -> None:
-    async def main(doors: Doors) -> None:
-        target = empty(doors, "objects")
+    async def main(runtime: Runtime) -> None:
+        target = empty(runtime, "objects")
         with pytest.raises(TransferError, match="2 records of elanus-dml_0 are not flushed"):
-            await transfer(doors, await filled(doors, kind, RECORDS - 2), target, str)
+            await transfer(runtime, await filled(runtime, kind, RECORDS - 2), target, str)
         assert await fetch(target.meta, Cluster, CLUSTER) is None
 
     run(main)
 
 
 def test_topics_of_others_are_left_alone() -> None:
-    async def main(doors: Doors) -> None:
-        theirs = await filled(doors, "broker")
-        target = replace(empty(doors, "broker"), log=theirs.log)
+    async def main(runtime: Runtime) -> None:
+        theirs = await filled(runtime, "broker")
+        target = replace(empty(runtime, "broker"), log=theirs.log)
         assert isinstance(target.log, SharedLog)
         with pytest.raises(TransferError, match="kafka://broker/prefix holds a log already"):
-            await transfer(doors, await filled(doors, ""), target, str)
+            await transfer(runtime, await filled(runtime, ""), target, str)
         assert await target.log.extent(PCHANNEL) == (TERM, ORIGIN), "nobody took their log over"
 
     run(main)
 
 
 def test_a_cluster_keeps_the_log_that_it_began_with() -> None:
-    async def main(doors: Doors) -> None:
-        meta = open_memory(doors)
+    async def main(runtime: Runtime) -> None:
+        meta = open_memory(runtime)
         await settle_log(meta, "kafka://one:9092/prod")
         await settle_log(meta, "kafka://two:9092,three:9092/prod")
         for other in ("store://", "kafka://one:9092/test", "pulsar://one:9092/public/default/prod"):

@@ -15,7 +15,7 @@ import pytest
 from elanus.app.commands.etcd_report import MemberReport, ask_members, report
 from elanus.base.errors import DiskFullError, OutcomeUnknownError
 from elanus.base.limits import GIB, MIB
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.meta.etcd import open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_maintenance import EtcdStatus, EtcdUpkeep
@@ -55,12 +55,12 @@ def test_a_full_etcd_is_led_out(tmp_path: Path) -> None:
     address, silent = f"127.0.0.1:{etcd.port}", f"127.0.0.1:{free_port()}"
 
     async def scenario() -> None:
-        doors = real_doors(lambda name, error: None)
+        runtime = real_runtime(lambda name, error: None)
         options = Options(endpoints=(address,), prefix="p")
-        store = await open_etcd(doors, options)
+        store = await open_etcd(runtime, options)
 
         async def ask() -> MemberReport:
-            found, missing = await ask_members(doors, f"etcd://{address},{silent}/p", {}, QUOTA_BYTES, 2.0)
+            found, missing = await ask_members(runtime, f"etcd://{address},{silent}/p", {}, QUOTA_BYTES, 2.0)
             assert missing == MemberReport(address=silent)
             return found
 
@@ -68,15 +68,15 @@ def test_a_full_etcd_is_led_out(tmp_path: Path) -> None:
         with pytest.raises((DiskFullError, OutcomeUnknownError)):
             while True:
                 revision = (await store.transact((), [Put("a", b"x" * MIB)])).revision
-        async with EtcdUpkeep(doors, options) as upkeep:  # as the active coordinator does
+        async with EtcdUpkeep(runtime, options) as upkeep:  # as the active coordinator does
             await upkeep.compact(revision)
         for command in re.findall(r"`(etcdctl [^`]*)`", (await ask()).warning):
-            await doors.compute.run_io(run, shlex.split(command))
+            await runtime.compute.run_io(run, shlex.split(command))
         assert not (await ask()).warning
         assert (await store.transact((), [Put("a", b"x")])).succeeded
         await store.close()
-        await doors.stop_tasks()
-        doors.close()
+        await runtime.stop_tasks()
+        runtime.close()
 
     try:
         asyncio.run(asyncio.wait_for(scenario(), 60))

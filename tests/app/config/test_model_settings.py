@@ -9,7 +9,7 @@ import pytest
 from elanus.app.config.models import ModelSettings
 from elanus.base.addresses import parse_address
 from elanus.model.errors import RequestError
-from tests.support.servers import DrillServer, StartRefusedError
+from tests.support.servers import LocalServer, StartRefusedError
 
 SECRET = "sk-nobody-may-read-this"
 
@@ -67,7 +67,7 @@ def test_a_wrong_file_is_told_without_its_keys(tmp_path: Path, content: str | No
 @pytest.mark.slow
 def test_a_server_does_not_start_on_them(tmp_path: Path) -> None:
     with pytest.raises(StartRefusedError) as caught:
-        DrillServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
+        LocalServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
     code, said = caught.value.args
     assert code == 2
     assert "a setting of models is wrong: 'here' is no http or https address" in said

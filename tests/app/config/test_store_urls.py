@@ -1,5 +1,5 @@
-"""S3 is found where AWS's own tools find it. The twin is botocore, which asks nobody: no call is made, and the address
-of a machine's own credentials is switched off."""
+"""S3 is found where AWS's own tools find it. The reference is botocore, which asks nobody: no call is made, and the
+address of a machine's own credentials is switched off."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from elanus.app.config.aws import s3_options
 from elanus.app.config.settings import SettingsError
 from elanus.app.config.store_urls import remote_location
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.objects.remote import open_remote
 from tests.support.services import ACCESS_KEY, BUCKET, SECRET_KEY, start_moto
 
@@ -95,22 +95,22 @@ def test_a_process_finds_what_aws_finds(tmp_path: Path, monkeypatch: pytest.Monk
                     patch.delenv(name)
             for name, value in environment.items():
                 patch.setenv(name, value)
-            twin = session.Session()
-            twin.register_component("data_loader", models)
-            compare(environment, twin.create_client("s3"))
+            reference = session.Session()
+            reference.register_component("data_loader", models)
+            compare(environment, reference.create_client("s3"))
 
 
-def compare(environment: dict[str, str], twin: Any) -> None:
+def compare(environment: dict[str, str], reference: Any) -> None:
     """What we find there is what the client of botocore found."""
     found = s3_options(environment, CONFIG, CREDENTIALS)
 
     region = found["region"]
-    assert region == twin.meta.region_name, environment
-    assert found.get("endpoint", f"https://s3.{region}.amazonaws.com") == twin.meta.endpoint_url, environment
+    assert region == reference.meta.region_name, environment
+    assert found.get("endpoint", f"https://s3.{region}.amazonaws.com") == reference.meta.endpoint_url, environment
     if "AWS_ACCESS_KEY_ID" in environment:
         assert "access_key_id" not in found, "obstore reads these itself"
     else:
-        keys = twin._request_signer._credentials.get_frozen_credentials()
+        keys = reference._request_signer._credentials.get_frozen_credentials()
         assert (found["access_key_id"], found["secret_access_key"], found.get("session_token")) == keys[:3]
 
 
@@ -137,14 +137,14 @@ def test_a_store_of_the_profile_opens(tmp_path: Path) -> None:
         }
 
         async def scenario() -> None:
-            doors = real_doors(lambda name, error: None)
+            runtime = real_runtime(lambda name, error: None)
             try:
-                store = await open_remote(doors, await remote_location(doors, f"s3://{BUCKET}/a", environment))
+                store = await open_remote(runtime, await remote_location(runtime, f"s3://{BUCKET}/a", environment))
                 await store.put("x", b"1")
                 assert await store.get("x") == b"1"
             finally:
-                await doors.stop_tasks()
-                doors.close()
+                await runtime.stop_tasks()
+                runtime.close()
 
         asyncio.run(scenario())
     finally:

@@ -19,7 +19,7 @@ from elanus.app.prefork import launch
 from elanus.app.prefork.launch import process_count
 from elanus.app.prefork.reuse_port import shared_port
 from elanus.base.errors import InUseError
-from tests.support.servers import DrillServer, StartRefusedError
+from tests.support.servers import LocalServer, StartRefusedError
 
 WITHIN_S = 60.0
 OWN_CONNECTION: dict[str, Any] = {"dedicated": True, "grpc_options": {"grpc.use_local_subchannel_pool": 1}}
@@ -67,7 +67,7 @@ def test_a_shared_port_is_no_other_servers() -> None:
     listen(port, shares_port=False).close()
 
 
-def family(server: DrillServer) -> list[psutil.Process]:
+def family(server: LocalServer) -> list[psutil.Process]:
     return psutil.Process(server.process.pid).children()
 
 
@@ -78,8 +78,8 @@ def wait_for(is_so: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
-def wait_replaced(server: DrillServer, killed: list[psutil.Process]) -> None:
-    """Until all three are there again. Mirrors come once the owner serves."""
+def wait_replaced(server: LocalServer, killed: list[psutil.Process]) -> None:
+    """Until all three are there again. ReadWorkers come once the owner serves."""
 
     def are_there() -> bool:
         there = family(server)
@@ -89,7 +89,7 @@ def wait_replaced(server: DrillServer, killed: list[psutil.Process]) -> None:
 
 
 @pytest.mark.slow
-def test_three_serve_as_one(serve: Callable[..., DrillServer]) -> None:
+def test_three_serve_as_one(serve: Callable[..., LocalServer]) -> None:
     server = serve("--processes", "3")
     wait_for(lambda: len(family(server)) == 3)
     clients = [MilvusClient(server.uri, **OWN_CONNECTION) for _ in range(12)]

@@ -13,13 +13,13 @@ import pytest
 from pymilvus import MilvusClient
 
 from tests.support.certificates import Authority
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 FOLLOWED_S_MAX = 20.0
 
 
 @pytest.mark.slow
-def test_a_server_follows_its_certificate(serve: Callable[..., DrillServer], tmp_path: Path) -> None:
+def test_a_server_follows_its_certificate(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     pair = authority.issue("server", days=10)
     server = serve("--tls-certificate", str(pair.certificate), "--tls-key", str(pair.key), "--metrics-port", "0")

@@ -20,11 +20,11 @@ def test_the_lead_ends_before_what_it_works_with(tmp_path: Path) -> None:
         close = server.roles.streaming.close
 
         async def noted_close() -> None:
-            running.append(set(server.doors.tasks.names()))
+            running.append(set(server.runtime.tasks.names()))
             await close()
 
         server.roles.streaming.close = noted_close  # type: ignore[method-assign]
-        running.append(set(server.doors.tasks.names()))
+        running.append(set(server.runtime.tasks.names()))
         await server.stop(1.0)
 
     asyncio.run(main())

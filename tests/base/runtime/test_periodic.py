@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from elanus.base.errors import CorruptedError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.base.telemetry.events import Events, discard
 from elanus.base.telemetry.metrics import METRICS
@@ -17,13 +17,13 @@ from elanus.testing.fakes.virtual_time import run
 class Steps:
     """Notes when steps are taken; each first does what was planned for it."""
 
-    def __init__(self, doors: Doors, *planned: Exception | None) -> None:
+    def __init__(self, runtime: Runtime, *planned: Exception | None) -> None:
         self.at_s: list[float] = []
-        self._doors = doors
+        self._runtime = runtime
         self._planned = list(planned)
 
     async def take(self) -> None:
-        self.at_s.append(round(self._doors.clock.monotonic_s(), 3))
+        self.at_s.append(round(self._runtime.clock.monotonic_s(), 3))
         error = self._planned.pop(0) if self._planned else None
         if error is not None:
             raise error
@@ -35,38 +35,38 @@ def metric(name: str, loop: str) -> float | None:
 
 
 def test_a_step_is_taken_when_it_is_due_and_when_the_loop_is_woken() -> None:
-    async def main(doors: Doors) -> None:
-        steps = Steps(doors)
-        loop = Loop(doors, "due", steps.take, Pace(10.0))
+    async def main(runtime: Runtime) -> None:
+        steps = Steps(runtime)
+        loop = Loop(runtime, "due", steps.take, Pace(10.0))
         loop.start()
-        await doors.clock.sleep(25)
+        await runtime.clock.sleep(25)
         loop.wake()
         loop.wake()
-        await doors.clock.sleep(11)
+        await runtime.clock.sleep(11)
         await loop.stop()
-        await doors.clock.sleep(100)
+        await runtime.clock.sleep(100)
         assert steps.at_s == [10, 20, 25, 35]
 
     run(main)
 
 
 def test_one_without_a_pace_only_works_when_it_is_woken_also_during_a_step() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         begun = 0
 
         async def step() -> None:
             nonlocal begun
             begun += 1
-            await doors.clock.sleep(5)
+            await runtime.clock.sleep(5)
 
-        loop = Loop(doors, "woken", step, Pace())
+        loop = Loop(runtime, "woken", step, Pace())
         loop.start()
-        await doors.clock.sleep(100)
+        await runtime.clock.sleep(100)
         assert begun == 0
         loop.wake()
-        await doors.clock.sleep(1)
+        await runtime.clock.sleep(1)
         loop.wake()
-        await doors.clock.sleep(100)
+        await runtime.clock.sleep(100)
         assert begun == 2
         await loop.stop()
 
@@ -74,20 +74,20 @@ def test_one_without_a_pace_only_works_when_it_is_woken_also_during_a_step() -> 
 
 
 def test_a_failure_that_may_pass_is_told_once_counted_and_tried_again_after_growing_pauses() -> None:
-    async def main(doors: Doors) -> None:
-        events = Events(doors.clock.now_ms, sink=discard)
-        steps = Steps(doors, *(UnavailableError("not now") for _ in range(4)))
-        loop = Loop(doors, "failing", steps.take, Pace(1000.0, retry_s=1.0, retry_s_max=4.0), events)
+    async def main(runtime: Runtime) -> None:
+        events = Events(runtime.clock.now_ms, sink=discard)
+        steps = Steps(runtime, *(UnavailableError("not now") for _ in range(4)))
+        loop = Loop(runtime, "failing", steps.take, Pace(1000.0, retry_s=1.0, retry_s_max=4.0), events)
         loop.start(at_once=True)
-        await doors.clock.sleep(0.1)
+        await runtime.clock.sleep(0.1)
         assert metric("elanus_loop_success_seconds", "failing") is None
-        await doors.clock.sleep(100)
+        await runtime.clock.sleep(100)
         pauses = [later - sooner for sooner, later in zip(steps.at_s, steps.at_s[1:], strict=False)]
         assert all(due / 2 <= pause <= due for due, pause in zip((1, 2, 4, 4), pauses, strict=True))
         assert [event.name for event in events.kept()] == ["loop.failed", "loop.mended"]
         assert metric("elanus_loop_failures_total", "failing") == 4
         succeeded = metric("elanus_loop_success_seconds", "failing")
-        assert succeeded == pytest.approx(doors.clock.now_ms() / 1000 - 100.1 + steps.at_s[-1], abs=0.01)
+        assert succeeded == pytest.approx(runtime.clock.now_ms() / 1000 - 100.1 + steps.at_s[-1], abs=0.01)
         await loop.stop()
         assert metric("elanus_loop_success_seconds", "failing") is None
 
@@ -95,11 +95,11 @@ def test_a_failure_that_may_pass_is_told_once_counted_and_tried_again_after_grow
 
 
 def test_any_other_error_ends_it_as_it_ends_every_task() -> None:
-    async def main(doors: Doors) -> None:
-        steps = Steps(doors, CorruptedError("broken"))
-        loop = Loop(doors, "broken", steps.take, Pace(1.0))
+    async def main(runtime: Runtime) -> None:
+        steps = Steps(runtime, CorruptedError("broken"))
+        loop = Loop(runtime, "broken", steps.take, Pace(1.0))
         loop.start()
-        await doors.clock.sleep(100)
+        await runtime.clock.sleep(100)
         assert steps.at_s == [1]
         await loop.stop()
 
@@ -108,19 +108,19 @@ def test_any_other_error_ends_it_as_it_ends_every_task() -> None:
 
 
 def test_a_stop_breaks_off_the_step() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         ended = asyncio.Event()
 
         async def step() -> None:
             try:
-                await doors.clock.sleep(1000)
+                await runtime.clock.sleep(1000)
             finally:
                 ended.set()
 
-        loop = Loop(doors, "slow", step, Pace(1.0))
+        loop = Loop(runtime, "slow", step, Pace(1.0))
         loop.start(at_once=True)
-        await doors.clock.sleep(1)
+        await runtime.clock.sleep(1)
         await loop.stop()
-        assert ended.is_set() and doors.clock.monotonic_s() < 2
+        assert ended.is_set() and runtime.clock.monotonic_s() < 2
 
     run(main)

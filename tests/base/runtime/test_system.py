@@ -1,4 +1,4 @@
-"""Threads, tasks and the folder lock of the real doors."""
+"""Threads, tasks and the folder lock of the real runtime."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import pytest
 
 from elanus.base.errors import InUseError, OverloadedError, StorageError, UnavailableError
 from elanus.base.process.directory_lock import FolderLock
-from elanus.base.runtime.system import RealDoors, real_doors
+from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.task_scope import TaskScope
 from elanus.base.runtime.thread_pools import (
     BACKGROUND_NICENESS,
@@ -30,32 +30,32 @@ from elanus.base.runtime.thread_pools import (
 )
 
 
-def with_doors(work) -> list[tuple[str, BaseException]]:  # type: ignore[no-untyped-def]
+def with_runtime(work) -> list[tuple[str, BaseException]]:  # type: ignore[no-untyped-def]
     failures: list[tuple[str, BaseException]] = []
 
     async def main() -> None:
-        doors = real_doors(lambda name, error: failures.append((name, error)), cores=2)
+        runtime = real_runtime(lambda name, error: failures.append((name, error)), cores=2)
         try:
-            await work(doors)
+            await work(runtime)
         finally:
-            await doors.stop_tasks()
-            doors.close()
+            await runtime.stop_tasks()
+            runtime.close()
 
     asyncio.run(main())
     return failures
 
 
 def test_clock_and_chance() -> None:
-    async def work(doors: RealDoors) -> None:
-        assert abs(doors.clock.now_ms() - time.time() * 1000) < 1000
-        before = doors.clock.monotonic_s()
-        await doors.clock.sleep(0)
-        assert doors.clock.monotonic_s() >= before
-        tokens = {doors.random.token() for _ in range(1000)}
+    async def work(runtime: RealRuntime) -> None:
+        assert abs(runtime.clock.now_ms() - time.time() * 1000) < 1000
+        before = runtime.clock.monotonic_s()
+        await runtime.clock.sleep(0)
+        assert runtime.clock.monotonic_s() >= before
+        tokens = {runtime.random.token() for _ in range(1000)}
         assert len(tokens) == 1000 and all(len(token) == 16 and int(token, 16) >= 0 for token in tokens)
-        assert all(0 <= doors.random.uniform() < 1 and doors.random.below(3) in (0, 1, 2) for _ in range(100))
+        assert all(0 <= runtime.random.uniform() < 1 and runtime.random.below(3) in (0, 1, 2) for _ in range(100))
 
-    assert with_doors(work) == []
+    assert with_runtime(work) == []
 
 
 def test_what_came_of_calls_side_by_side_stands_in_their_order() -> None:
@@ -77,29 +77,29 @@ def test_what_came_of_calls_side_by_side_stands_in_their_order() -> None:
 
 
 def test_calls_run_on_bounded_threads_and_return_what_they_raise() -> None:
-    async def work(doors: RealDoors) -> None:
-        names = await asyncio.gather(*(doors.compute.run(lambda: threading.current_thread().name) for _ in range(50)))
+    async def work(runtime: RealRuntime) -> None:
+        names = await asyncio.gather(*(runtime.compute.run(lambda: threading.current_thread().name) for _ in range(50)))
         assert set(names) <= {"serving-0", "serving-1"}
-        assert await doors.compute.run_io(divmod, 7, 2) == (3, 1)
+        assert await runtime.compute.run_io(divmod, 7, 2) == (3, 1)
         with pytest.raises(ZeroDivisionError):
-            await doors.compute.run_io(divmod, 7, 0)
+            await runtime.compute.run_io(divmod, 7, 0)
         with pytest.raises(StorageError):
-            await doors.compute.run_io(doors.files.read, "/")
+            await runtime.compute.run_io(runtime.files.read, "/")
 
-    assert with_doors(work) == []
+    assert with_runtime(work) == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="threads have a priority of their own on Linux only")
 def test_background_threads_are_nice_and_few() -> None:
-    async def work(doors: RealDoors) -> None:
+    async def work(runtime: RealRuntime) -> None:
         nice = lambda: (os.getpriority(os.PRIO_PROCESS, threading.get_native_id()), threading.get_ident())  # noqa: E731
-        background = await asyncio.gather(*(doors.compute.run_background(nice) for _ in range(5)))
+        background = await asyncio.gather(*(runtime.compute.run_background(nice) for _ in range(5)))
         assert len({thread for _, thread in background}) <= BACKGROUND_THREADS
         assert len({niceness for niceness, _ in background}) == 1
-        serving = await doors.compute.run(nice)
+        serving = await runtime.compute.run(nice)
         assert background[0][0] == min(19, serving[0] + BACKGROUND_NICENESS)
 
-    assert with_doors(work) == []
+    assert with_runtime(work) == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="threads have a priority of their own on Linux only")
@@ -151,26 +151,26 @@ def test_a_cancelled_call_that_has_not_begun_is_skipped() -> None:
 
 
 def test_a_task_that_dies_is_reported_once_and_a_cancelled_one_is_not() -> None:
-    async def work(doors: RealDoors) -> None:
+    async def work(runtime: RealRuntime) -> None:
         async def dies() -> None:
             raise ValueError("unexpected")
 
         async def waits() -> None:
             await asyncio.Event().wait()
 
-        job = doors.tasks.spawn(dies(), name="dies")
+        job = runtime.tasks.spawn(dies(), name="dies")
         with pytest.raises(ValueError, match="unexpected"):
             await job.wait()
-        waiting = doors.tasks.spawn(waits(), name="waits")
-        assert doors.tasks.names() == ["waits"] and not waiting.done()
+        waiting = runtime.tasks.spawn(waits(), name="waits")
+        assert runtime.tasks.names() == ["waits"] and not waiting.done()
         waiting.cancel()
         await waiting.wait()
         assert waiting.done() and job.done()
         with pytest.raises(TimeoutError):
-            await doors.tasks.timeout(0.001, waits())
-        doors.tasks.spawn(waits(), name="stopped at the end")
+            await runtime.tasks.timeout(0.001, waits())
+        runtime.tasks.spawn(waits(), name="stopped at the end")
 
-    failures = with_doors(work)
+    failures = with_runtime(work)
     assert [(name, type(error)) for name, error in failures] == [("dies", ValueError)]
 
 
@@ -243,8 +243,8 @@ def test_a_fork_neither_holds_nor_keeps_the_lock(tmp_path: Path) -> None:
 
 
 def test_a_task_that_ends_before_it_begins_leaves_nothing_to_await() -> None:
-    async def work(doors: RealDoors) -> None:
-        scope = TaskScope(doors.tasks, lambda: None)
+    async def work(runtime: RealRuntime) -> None:
+        scope = TaskScope(runtime.tasks, lambda: None)
         never = asyncio.sleep(1)
         scope.spawn(never, name="never")
         await scope.end()
@@ -252,4 +252,4 @@ def test_a_task_that_ends_before_it_begins_leaves_nothing_to_await() -> None:
         with pytest.raises(UnavailableError):
             scope.spawn(asyncio.sleep(1), name="after the end")
 
-    assert with_doors(work) == []
+    assert with_runtime(work) == []

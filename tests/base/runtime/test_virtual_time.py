@@ -1,4 +1,4 @@
-"""Virtual doors: time jumps, seeds repeat, deadlocks speak."""
+"""Virtual runtime: time jumps, seeds repeat, deadlocks speak."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ import time
 
 import pytest
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.testing.fakes.virtual_time import EPOCH_MS, Deadlock, run
 
 
 def test_time_jumps_and_sleepers_wake_in_order() -> None:
-    async def main(doors: Doors) -> list[str]:
+    async def main(runtime: Runtime) -> list[str]:
         woken: list[str] = []
 
         async def sleeper(name: str, seconds: float) -> None:
-            await doors.clock.sleep(seconds)
-            woken.append(f"{name}@{doors.clock.monotonic_s():g}")
+            await runtime.clock.sleep(seconds)
+            woken.append(f"{name}@{runtime.clock.monotonic_s():g}")
 
-        jobs = [doors.tasks.spawn(sleeper(f"s{n}", n * 1000.0), name="sleeper") for n in (3, 1, 2)]
+        jobs = [runtime.tasks.spawn(sleeper(f"s{n}", n * 1000.0), name="sleeper") for n in (3, 1, 2)]
         for job in jobs:
             await job.wait()
-        assert doors.clock.now_ms() == EPOCH_MS + 3_000_000
+        assert runtime.clock.now_ms() == EPOCH_MS + 3_000_000
         return woken
 
     start = time.perf_counter()
@@ -31,20 +31,20 @@ def test_time_jumps_and_sleepers_wake_in_order() -> None:
 
 
 def test_timeouts_are_exact() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         with pytest.raises(TimeoutError):
-            await doors.tasks.timeout(7.5, doors.clock.sleep(8))
-        assert doors.clock.monotonic_s() == 7.5
-        await doors.tasks.timeout(7.5, doors.clock.sleep(7))
+            await runtime.tasks.timeout(7.5, runtime.clock.sleep(8))
+        assert runtime.clock.monotonic_s() == 7.5
+        await runtime.tasks.timeout(7.5, runtime.clock.sleep(7))
 
     run(main)
 
 
 def race(seed: int) -> list[int]:
-    async def main(doors: Doors) -> list[int]:
+    async def main(runtime: Runtime) -> list[int]:
         order: list[int] = []
-        await asyncio.gather(*(doors.compute.run_io(order.append, number) for number in range(6)))
-        return [*order, doors.random.below(1000), int(doors.random.token(), 16) % 1000]
+        await asyncio.gather(*(runtime.compute.run_io(order.append, number) for number in range(6)))
+        return [*order, runtime.random.below(1000), int(runtime.random.token(), 16) % 1000]
 
     return run(main, seed)
 
@@ -56,7 +56,7 @@ def test_a_seed_repeats_and_seeds_differ() -> None:
 
 
 def test_a_deadlock_says_so() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         await asyncio.Event().wait()
 
     with pytest.raises(Deadlock):
@@ -65,12 +65,12 @@ def test_a_deadlock_says_so() -> None:
 
 @pytest.mark.parametrize("wait_for_ever", [True, False])
 def test_a_task_that_died_is_the_error_that_is_shown(wait_for_ever: bool) -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         async def dies() -> None:
             raise ZeroDivisionError
 
-        doors.tasks.spawn(dies(), name="dies")
-        await (asyncio.Event().wait() if wait_for_ever else doors.clock.sleep(1))
+        runtime.tasks.spawn(dies(), name="dies")
+        await (asyncio.Event().wait() if wait_for_ever else runtime.clock.sleep(1))
 
     with pytest.raises(ZeroDivisionError):
         run(main)

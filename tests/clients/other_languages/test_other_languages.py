@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 HERE = Path(__file__).parent
 FETCH_S_MAX = 600
@@ -58,11 +58,11 @@ def java(folder: Path) -> list[str]:
     return ["java", "-cp", (folder / "classpath").read_text(), str(folder / "RoundTrip.java")]
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.long
 @pytest.mark.apart
 @pytest.mark.parametrize("language", [go, node, java])
-def test_a_round_trip(language: Callable[[Path], list[str]], serve: Callable[..., DrillServer], tmp_path: Path) -> None:
+def test_a_round_trip(language: Callable[[Path], list[str]], serve: Callable[..., LocalServer], tmp_path: Path) -> None:
     folder = tmp_path / language.__name__
     shutil.copytree(HERE / language.__name__, folder)
     program = language(folder)

@@ -1,4 +1,4 @@
-"""MinHash signatures are found as a row-by-row twin finds them, by a scan and by MINHASH_LSH alike."""
+"""MinHash signatures are found as a row-by-row reference finds them, by a scan and by MINHASH_LSH alike."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def signature_field(bits: int, *, is_made: bool = False) -> FieldSchema:
     )
 
 
-def twin(
+def reference(
     rows: np.ndarray, query: np.ndarray, bands: int, radius: float | None, keep: np.ndarray
 ) -> list[tuple[int, float]]:
     """Every hit, best first."""
@@ -57,7 +57,7 @@ def test_signatures_are_found_as_by_the_twin(
     given = registry.validate_definition(LSH | {"mh_element_bit_width": str(bits), "mh_lsh_band": str(bands)}, field)
     params = search_params(given, field, {"mh_search_with_jaccard": ranks_all})
     ranged = params if radius is None else params | {"radius": radius}
-    wanted = twin(table, query[0], 0 if ranks_all else bands, radius, keep)[:k]
+    wanted = reference(table, query[0], 0 if ranks_all else bands, radius, keep)[:k]
     stored = table.view(np.uint8)
     index = registry.load(memoryview(b"".join(registry.build(registry.resolve(given, field), stored, 1))))
     asked = VectorSearch(query.view(np.uint8), k, Metric.MHJACCARD, ranged)

@@ -1,4 +1,4 @@
-"""Lists of vectors: the sum of best matches, against a twin in plain loops."""
+"""Lists of vectors: the sum of best matches, against a reference in plain loops."""
 
 from __future__ import annotations
 

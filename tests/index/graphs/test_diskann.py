@@ -77,10 +77,10 @@ def test_the_graph_is_that_of_the_twins() -> None:
         points, shape = whole_numbers(200, 6, seed), Shape(0, 20, 8, 1.2)
         kernels = (link, link_back, thin)
         ours = graph_by(points, shape, tuple(one.compiled for one in kernels))
-        twin = graph_by(points, shape, tuple(one.twin for one in kernels))
-        assert ours.degrees.tolist() == twin.degrees.tolist()
+        reference = graph_by(points, shape, tuple(one.reference for one in kernels))
+        assert ours.degrees.tolist() == reference.degrees.tolist()
         for row, degree in enumerate(ours.degrees):
-            assert ours.neighbours[row, :degree].tolist() == twin.neighbours[row, :degree].tolist()
+            assert ours.neighbours[row, :degree].tolist() == reference.neighbours[row, :degree].tolist()
         assert ours.degrees.max() <= 8
 
 
@@ -104,7 +104,9 @@ def test_a_walk_is_that_of_the_twin(seed: int, capacity: int, beam: int, is_dist
         starts = groups * placing.group_words + places * placing.record_words
         views = words.view(np.float32), words.view(np.int32)
         records = Records(*views, starts, *views, kept_count, placing)
-        left = [run(codes, asked, records, walk) for run, walk in zip((step.compiled, step.twin), walks, strict=True)]
+        left = [
+            run(codes, asked, records, walk) for run, walk in zip((step.compiled, step.reference), walks, strict=True)
+        ]
         assert left[0] == left[1]
         for name in ("counts", "met", "found", "scores", "found_counts", "frontier_counts"):
             assert getattr(walks[0], name).tolist() == getattr(walks[1], name).tolist(), name

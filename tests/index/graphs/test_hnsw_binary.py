@@ -11,7 +11,7 @@ from elanus.index.contract import Bytes, RowMask, VectorIndex
 from elanus.index.planner import VectorSearch, nearest, search_planned
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
-from elanus.testing.conformance.datasets import recall_by_score, twin_best, twin_bit_scores
+from elanus.testing.conformance.datasets import recall_by_score, reference_best, reference_bit_scores
 
 pytestmark = pytest.mark.slow
 
@@ -40,14 +40,14 @@ def built(vectors: Bytes, metric: Metric) -> VectorIndex:
 def test_families_of_different_weight(metric: Metric) -> None:
     random = np.random.default_rng(5)
     vectors, queries = fingerprints(ROWS, random), fingerprints(50, random)
-    index, scores = built(vectors, metric), twin_bit_scores(vectors, queries, metric)
+    index, scores = built(vectors, metric), reference_bit_scores(vectors, queries, metric)
     column, request = BinaryVectors(vectors), VectorSearch(queries, K, metric)
     some = random.random(ROWS) < 0.3
     for keep, found in (
         (np.ones(ROWS, np.bool_), nearest(index, column, request, K, {"ef": 200})),
         (some, search_planned(index, column, request, RowMask.of(some))),
     ):
-        truth = twin_best(scores, K, metric, keep)
+        truth = reference_best(scores, K, metric, keep)
         assert recall_by_score(found, scores, truth, metric) >= 0.95
         own = np.take_along_axis(scores, found.rows, axis=1)
         np.testing.assert_allclose(found.scores, own, atol=1e-6)

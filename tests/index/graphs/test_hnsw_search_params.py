@@ -50,9 +50,9 @@ def test_a_graph_with_fewer_rows_than_are_wanted() -> None:
     graph, wanted = graph_over("METRIC_L2", values), WIDE_EF
     for chosen in (None, selector(RowMask.of(np.arange(30) % 3 == 0))):
         usual = library().SearchParametersHNSW(efSearch=wanted, sel=chosen)
-        found, twin = (graph.search(values[:3], wanted, params=one) for one in (walk(wanted, chosen), usual))
-        assert found[1].tolist() == twin[1].tolist()
-        assert found[0].tolist() == twin[0].tolist()
+        found, reference = (graph.search(values[:3], wanted, params=one) for one in (walk(wanted, chosen), usual))
+        assert found[1].tolist() == reference[1].tolist()
+        assert found[0].tolist() == reference[0].tolist()
 
 
 def test_only_wide_walks_have_a_heap() -> None:

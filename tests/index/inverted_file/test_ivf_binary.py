@@ -1,4 +1,4 @@
-"""BIN_IVF_FLAT: its kernel against the twin, whatever the width, the metric and the mask."""
+"""BIN_IVF_FLAT: its kernel against the reference, whatever the width, the metric and the mask."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ def test_the_kernel_is_its_twin(
     keep = np.empty(0, np.uint8) if share is None else (random.random(rows) < share).view(np.uint8)
     queries = np.concatenate((lists.vectors[:2], np.zeros_like(lists.vectors[:1]), lists.vectors[-1:]))
     wanted = BitsWanted(min(k, rows), list_count, is_jaccard, keep)
-    mine, twin = (run(lists, queries, wanted) for run in (nearest_bits.compiled, nearest_bits.twin))
-    assert mine[2].tolist() == twin[2].tolist()
-    for place, count in enumerate(twin[2]):
-        assert mine[1][place, :count].tolist() == twin[1][place, :count].tolist()
-        assert mine[0][place, :count].tobytes() == twin[0][place, :count].tobytes()
+    mine, reference = (run(lists, queries, wanted) for run in (nearest_bits.compiled, nearest_bits.reference))
+    assert mine[2].tolist() == reference[2].tolist()
+    for place, count in enumerate(reference[2]):
+        assert mine[1][place, :count].tolist() == reference[1][place, :count].tolist()
+        assert mine[0][place, :count].tobytes() == reference[0][place, :count].tobytes()
 
 
 def test_a_kernel_asked_for_soon_answers_at_once_and_is_ready_later() -> None:

@@ -58,7 +58,7 @@ def test_postings_score_as_the_column_does(seed: int, growth: float, k1: float, 
 
     def recorded(*arguments: object) -> object:
         calls.append(arguments)
-        return best_rows.twin(*arguments)  # type: ignore[arg-type]
+        return best_rows.reference(*arguments)  # type: ignore[arg-type]
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(best_rows, "soon", recorded)
@@ -72,16 +72,16 @@ def test_postings_score_as_the_column_does(seed: int, growth: float, k1: float, 
         for arguments in calls:
             scores, rows = best_rows.compiled(*arguments)  # type: ignore[arg-type]
             order = np.lexsort((rows, -scores))
-            twin_scores, twin_rows = best_rows.twin(*arguments)  # type: ignore[arg-type]
-            assert rows[order].tolist() == twin_rows.tolist()
-            np.testing.assert_allclose(scores[order], twin_scores, rtol=1.2e-7)
+            reference_scores, reference_rows = best_rows.reference(*arguments)  # type: ignore[arg-type]
+            assert rows[order].tolist() == reference_rows.tolist()
+            np.testing.assert_allclose(scores[order], reference_scores, rtol=1.2e-7)
 
 
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 1 << 20), st.integers(0, ROWS), st.sampled_from([Metric.IP, Metric.BM25]))
 @example(16276, 89, Metric.BM25)
 def test_postings_of_the_first_rows_answer_for_all(seed: int, known: int, metric: Metric) -> None:
-    """An interim index, whose head has `known` rows, is what a look through the column is. By the kernel's twin:
+    """An interim index, whose head has `known` rows, is what a look through the column is. By the kernel's reference:
     compiled code may round a score that is halfway between two float32 the other way."""
     column, _ = texts(seed % 3)
     random = np.random.default_rng(seed)
@@ -94,7 +94,7 @@ def test_postings_of_the_first_rows_answer_for_all(seed: int, known: int, metric
     for mask in (None, RowMask.of(random.random(ROWS) < 0.5)):
         request = VectorSearch(packed, 7, metric, params)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(best_rows, "soon", best_rows.twin)
+            patch.setattr(best_rows, "soon", best_rows.reference)
             found, plain = (search_planned(one, column, request, mask) for one in (index, None))
         assert found.rows.tobytes() == plain.rows.tobytes()
         assert found.scores.tobytes() == plain.scores.tobytes()

@@ -1,5 +1,5 @@
 """SPARSE_INVERTED_INDEX and SPARSE_WAND: the same rows and the same bits of scores as a plain product, whatever the
-algorithm, the mask and the range; each kernel against its twin."""
+algorithm, the mask and the range; each kernel against its reference."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def test_the_kernel_is_its_twin(seed: int, terms: int, k: int, algorithm: str) -
 
     def recorded(*arguments: object) -> object:
         calls.append(arguments)
-        return best_rows.twin(*arguments)  # type: ignore[arg-type]
+        return best_rows.reference(*arguments)  # type: ignore[arg-type]
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(best_rows, "soon", recorded)
@@ -153,9 +153,9 @@ def test_the_kernel_is_its_twin(seed: int, terms: int, k: int, algorithm: str) -
     for arguments in calls:
         scores, rows = best_rows.compiled(*arguments)  # type: ignore[arg-type]
         order = np.lexsort((rows, -scores))
-        twin_scores, twin_rows = best_rows.twin(*arguments)  # type: ignore[arg-type]
-        assert rows[order].tolist() == twin_rows.tolist()
-        assert scores[order].tobytes() == twin_scores.tobytes()
+        reference_scores, reference_rows = best_rows.reference(*arguments)  # type: ignore[arg-type]
+        assert rows[order].tolist() == reference_rows.tolist()
+        assert scores[order].tobytes() == reference_scores.tobytes()
     assert len(best_rows.dispatcher().signatures) <= 1, "it was compiled twice, the second time while a search waited"
 
 

@@ -1,4 +1,4 @@
-"""Exact search against a float64 twin: the same rows in the same order by every path."""
+"""Exact search against a float64 reference: the same rows in the same order by every path."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from elanus.index.contract import BestRows, RowMask
 from elanus.index.scan.brute_force import FEW_QUERIES, best_of, cost_us, score_all, search_exact, search_rows
 from elanus.index.vectors import Vectors, as_float32, normalised
 from elanus.model.types import Metric
-from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, twin_best, twin_scores
+from elanus.testing.conformance.datasets import assert_well_formed, recall_by_score, reference_best, reference_scores
 
 METRICS = st.sampled_from([Metric.L2, Metric.IP, Metric.COSINE])
 SHARES = st.sampled_from([0.0, 0.02, 0.2, 0.6, 0.99, 1.0])
@@ -39,12 +39,12 @@ def test_same_rows_as_the_twin(
     vectors, queries = integers(rows, dimension, seed), integers(query_count, dimension, seed + 1)
     keep = np.random.default_rng(seed).random(rows) < share
     found = search_exact(Vectors(vectors), queries, k, metric, RowMask.of(keep))
-    scores = twin_scores(vectors, queries, metric)
+    scores = reference_scores(vectors, queries, metric)
     if rows == 0:
         assert (found.rows == -1).all()
         return
     assert_well_formed(found, scores, k, metric, keep)
-    truth = twin_best(scores, k, metric, keep)
+    truth = reference_best(scores, k, metric, keep)
     if metric is Metric.COSINE:
         assert ((found.rows >= 0) == (truth >= 0)).all()
         assert recall_by_score(found, scores, truth, metric) == 1.0
@@ -75,8 +75,8 @@ def test_l2_far_from_the_origin_keeps_its_precision(query_count: int) -> None:
     vectors = (10_000 + random.normal(size=(2000, 32))).astype(np.float32)
     queries = (10_000 + random.normal(size=(query_count, 32))).astype(np.float32)
     found = search_exact(Vectors(vectors), queries, 10, Metric.L2)
-    truth = twin_scores(vectors, queries, Metric.L2)
-    assert (found.rows == twin_best(truth, 10, Metric.L2)).all()
+    truth = reference_scores(vectors, queries, Metric.L2)
+    assert (found.rows == reference_best(truth, 10, Metric.L2)).all()
     np.testing.assert_allclose(found.scores, np.take_along_axis(truth, found.rows, axis=1), rtol=1e-5)
 
 

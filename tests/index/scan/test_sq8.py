@@ -72,8 +72,8 @@ def test_the_kernel_is_its_twin(is_distance: bool) -> None:
     codes = chance.integers(0, 256, (500, 37), np.uint8)
     codes.flags.writeable = False
     query = (200 * chance.random(37)).astype(np.float32)
-    found, twin = (way(codes, query, is_distance) for way in (scan_codes.compiled, scan_codes.twin))
-    np.testing.assert_allclose(found, twin, rtol=1e-5)
+    found, reference = (way(codes, query, is_distance) for way in (scan_codes.compiled, scan_codes.reference))
+    np.testing.assert_allclose(found, reference, rtol=1e-5)
 
 
 @pytest.mark.slow

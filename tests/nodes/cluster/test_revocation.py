@@ -165,7 +165,7 @@ class Trusting(Roles):
 
     def proxy(self, *arguments: Any, **named: Any) -> Proxy:
         made = super().proxy(*arguments, **named)
-        made.access = KnownAccess(self.footing.doors.clock, made.access.coordinator, inf)
+        made.access = KnownAccess(self.context.runtime.clock, made.access.coordinator, inf)
         return made
 
 

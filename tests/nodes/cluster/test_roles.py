@@ -10,7 +10,7 @@ from typing import Any, cast
 import numpy as np
 import pytest
 
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError, FencedError, UnavailableError
 from elanus.base.telemetry.events import Event, Events, Level
 from elanus.meta.catalog import Stored, assign, fetch_channel, stored
@@ -655,7 +655,7 @@ class SlowData(DataNode):
 
     async def build(self, task: BuildTask) -> IndexFile:
         SlowData.begun += 1
-        await self._doors.clock.sleep(5)
+        await self._runtime.clock.sleep(5)
         return await super().build(task)
 
 
@@ -663,7 +663,7 @@ class SlowRoles(Roles):
     """With such data nodes."""
 
     def data(self) -> DataNode:
-        return SlowData(self.footing.doors, self.footing.objects, 1)
+        return SlowData(self.context.runtime, self.context.objects, 1)
 
 
 def test_builds_run_side_by_side_and_again_when_their_node_dies() -> None:
@@ -822,7 +822,7 @@ class Counting(QueryNode):
 
 class CountingRoles(Roles):
     def query(self) -> QueryNode:
-        return Counting(self.footing.doors, self.footing.objects, self.execution)
+        return Counting(self.context.runtime, self.context.objects, self.execution)
 
 
 def test_many_segments_are_loaded_in_few_calls() -> None:
@@ -854,16 +854,16 @@ class Unloadable(QueryNode):
 
 class UnloadableRoles(Roles):
     def query(self) -> QueryNode:
-        return Unloadable(self.footing.doors, self.footing.objects, self.execution)
+        return Unloadable(self.context.runtime, self.context.objects, self.execution)
 
 
 def test_trouble_is_told_once_and_others_are_placed_meanwhile() -> None:
     told: list[Event] = []
 
     class Telling(UnloadableRoles):
-        def __init__(self, footing: Footing) -> None:
-            events = Events(footing.doors.clock.now_ms, level=Level.INFO, sink=told.append)
-            super().__init__(replace(footing, events=events))
+        def __init__(self, context: ProcessContext) -> None:
+            events = Events(context.runtime.clock.now_ms, level=Level.INFO, sink=told.append)
+            super().__init__(replace(context, events=events))
 
     async def scenario(world: ClusterWorld) -> None:
         Unloadable.fails = True

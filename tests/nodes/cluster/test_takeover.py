@@ -36,9 +36,9 @@ async def second_owner(world: World, pchannel: str) -> StreamingNode:
         free_bytes_min=0,
         retention_ms=300_000,
     )
-    free_bytes = partial(process.doors.files.free_bytes, world.ground.folder)
-    storage = Storage(process.doors, process.meta, process.objects, free_bytes)
-    execution = Execution(process.doors.compute, process.doors.random, 1)
+    free_bytes = partial(process.runtime.files.free_bytes, world.backend.folder)
+    storage = Storage(process.runtime, process.meta, process.objects, free_bytes)
+    execution = Execution(process.runtime.compute, process.runtime.random, 1)
     node = StreamingNode(2, storage, process.log, execution, limits, process.events)
     node.connect(process.coordinator, dict(process.query))
     channel = await fetch_channel(process.meta, pchannel)

@@ -46,12 +46,12 @@ def client_of(world: ClusterWorld) -> Client:
 
 async def unnamed(world: ClusterWorld) -> list[str]:
     """Files that neither the committed manifest of their shard nor the one before names."""
-    doors = world.process.doors
+    runtime = world.process.runtime
     named: set[str] = set()
     for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
         for ref in (stored.record.file, stored.record.previous):
             if ref is not None:
-                manifest = decode(Manifest, await read_verified(doors, world.objects, ref), ref.key)
+                manifest = decode(Manifest, await read_verified(runtime, world.objects, ref), ref.key)
                 named |= {ref.key} | files_of(manifest)
     return [key for key in await world.objects.list(paths.COLLECTIONS_PREFIX) if key not in named]
 
@@ -116,13 +116,13 @@ class Hesitant(DataNode):
         entries = await super().compact(task)
         Hesitant.wrote += 1
         if Hesitant.wrote == 1:
-            await self._doors.clock.sleep(30)
+            await self._runtime.clock.sleep(30)
         return entries
 
 
 class HesitantRoles(Roles):
     def data(self) -> DataNode:
-        return Hesitant(self.footing.doors, self.footing.objects, 1)
+        return Hesitant(self.context.runtime, self.context.objects, 1)
 
 
 async def flushed_twice(world: ClusterWorld, begun: Callable[[], bool]) -> Client:
@@ -200,7 +200,7 @@ class SleepyStore:
 
 class SleepyRoles(Roles):
     def data(self) -> DataNode:
-        return DataNode(self.footing.doors, cast("ObjectStore", SleepyStore(self.footing.objects)), 1)
+        return DataNode(self.context.runtime, cast("ObjectStore", SleepyStore(self.context.objects)), 1)
 
 
 async def dropped_under_a_later_lead(world: ClusterWorld) -> list[str]:
@@ -318,7 +318,7 @@ def test_what_a_living_writer_has_not_committed_yet_stays() -> None:
         assert set(before) <= set(await unnamed(world))
         await world.sleep(40)
         assert await client.count() == 20
-        heads = Manifests(world.process.doors, world.meta, world.objects)
+        heads = Manifests(world.process.runtime, world.meta, world.objects)
         (shard,) = [one.record.vchannel for one in await fetch_all(world.meta, ShardPointer, SHARDS)]
         head = await heads.read(shard)
         assert head is not None and len(head.manifest.segments) == 1

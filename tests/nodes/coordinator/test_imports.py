@@ -74,7 +74,7 @@ async def _check_no_leftovers(world: World) -> None:
     for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):
             if file is not None:
-                manifest = decode(Manifest, await read_verified(process.doors, process.objects, file), file.key)
+                manifest = decode(Manifest, await read_verified(process.runtime, process.objects, file), file.key)
                 named |= {one.key for one in manifest.files}
         assert not process.leader.placement.shards[stored.record.vchannel].manifest.imports
     there = await process.objects.list(paths.COLLECTIONS_PREFIX)
@@ -205,7 +205,7 @@ def test_a_kill_at_any_step_leaves_all_rows_or_none(seed: int) -> None:
             await _put(world, f"b{turn}.json", rows(keys[12:]))
             before = {one.job_id for one in await world.proxy.import_jobs(ImportJobsRequest())}
             beginning = asyncio.ensure_future(outcome(_begin(world, f"a{turn}.json", f"b{turn}.json")))
-            for _ in range(world.process.doors.random.below(260)):
+            for _ in range(world.process.runtime.random.below(260)):
                 await asyncio.sleep(0)
             await world.crash(power_seed=turn)
             beginning.cancel()

@@ -13,7 +13,7 @@ import pytest
 
 from elanus.app.server.roles import Roles
 from elanus.base.errors import TooLargeError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.index.scan import interim
 from elanus.index.scan.interim import InterimIndex
 from elanus.index.scan.two_bit import CoarseCodes
@@ -136,7 +136,7 @@ def test_a_small_index_is_built_beside_long_work(composed: Any, monkeypatch: pyt
 def test_short_tasks_overtake_and_no_task_waits_for_ever() -> None:
     async def scenario(world: World) -> None:
         leader = world.process.leader
-        workers = Workers(leader.ground, leader.peers, lambda shard, token: None)
+        workers = Workers(leader.context, leader.peers, lambda shard, token: None)
         done: list[str] = []
 
         async def task(name: str, lasts_s: float) -> None:
@@ -262,11 +262,11 @@ class SlowNode(DataNode):
     """Takes ten seconds for whatever is long."""
 
     async def build(self, task: BuildTask) -> IndexFile:
-        await self._doors.clock.sleep(10)
+        await self._runtime.clock.sleep(10)
         return await super().build(task)
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
-        await self._doors.clock.sleep(10)
+        await self._runtime.clock.sleep(10)
         return await super().compact(task)
 
 
@@ -392,7 +392,7 @@ def test_what_is_divided_stays_in_the_order_of_its_clustering_key(composed: Any)
         await client.wait_indexed()
         process = world.process
         (collection,) = process.leader.catalog.collections.values()
-        head = await Manifests(process.doors, process.meta, process.objects).read(collection.record.vchannels[0])
+        head = await Manifests(process.runtime, process.meta, process.objects).read(collection.record.vchannels[0])
         assert head is not None
         assert len(head.manifest.segments) == 2
         assert all(entry.clustered_by for entry in head.manifest.segments)
@@ -401,30 +401,30 @@ def test_what_is_divided_stays_in_the_order_of_its_clustering_key(composed: Any)
 
 
 def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
-    async def scenario(doors: Doors) -> None:
+    async def scenario(runtime: Runtime) -> None:
         shares = [0.5]
-        memory = TaskMemory(doors.clock, lambda: shares[0], 1000)
+        memory = TaskMemory(runtime.clock, lambda: shares[0], 1000)
         with pytest.raises(TooLargeError):
             async with memory.promised(801):
                 pass
         async with memory.promised(300):
-            began_s = doors.clock.monotonic_s()
+            began_s = runtime.clock.monotonic_s()
             second = asyncio.ensure_future(_hold(memory, 200))
-            await doors.clock.sleep(100)
+            await runtime.clock.sleep(100)
             assert not second.done(), "it waits for the first one, however long that takes"
             shares[0] = 0.1
         await second
-        assert doors.clock.monotonic_s() - began_s < 102
+        assert runtime.clock.monotonic_s() - began_s < 102
         shares[0] = 0.7
         with pytest.raises(TooLargeError):
             await _hold(memory, 200)
         shares[0] = 0.8
         small = asyncio.ensure_future(_hold(memory, 50))
-        await doors.clock.sleep(1000)
+        await runtime.clock.sleep(1000)
         assert not small.done(), "what is small waits as long as it takes"
         shares[0] = 0.7
         await small
-        await _hold(TaskMemory(doors.clock, lambda: 5.0, 0), 1 << 60)
+        await _hold(TaskMemory(runtime.clock, lambda: 5.0, 0), 1 << 60)
 
     virtual(scenario)
 

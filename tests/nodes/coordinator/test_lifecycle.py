@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import ElanusError
 from elanus.index.errors import SearchParameterError
 from elanus.meta.records import SHARDS
@@ -119,8 +119,8 @@ def test_the_log_is_let_go_after_sealing(composed: Any) -> None:
             await first.flush()
             await second.flush()
         await world.settle()
-        files = world.process.doors.files
-        folder = f"{world.ground.folder}/wal"
+        files = world.process.runtime.files
+        folder = f"{world.backend.folder}/wal"
         sizes = [
             files.size(f"{folder}/{one}/{name}") for one in files.list(folder) for name in files.list(f"{folder}/{one}")
         ]
@@ -337,15 +337,15 @@ class LateStore:
 class LateFlushes(Roles):
     """What the streaming node writes of one kind comes late."""
 
-    def __init__(self, late: str, footing: Footing) -> None:
-        super().__init__(footing)
+    def __init__(self, late: str, context: ProcessContext) -> None:
+        super().__init__(context)
         self._late = late
 
     def streaming(self, node_id: int) -> StreamingNode:
-        footing = self.footing
-        self.footing = replace(footing, objects=cast("ObjectStore", LateStore(footing.objects, self._late)))
+        context = self.context
+        self.context = replace(context, objects=cast("ObjectStore", LateStore(context.objects, self._late)))
         node = super().streaming(node_id)
-        self.footing = footing
+        self.context = context
         return node
 
 

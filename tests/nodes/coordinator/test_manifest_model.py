@@ -25,7 +25,7 @@ def test_all_rules_together_hold() -> None:
     assert (broken, steps) == ("", []) and count > 10_000
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("bounds", model.CHECKED, ids=str)
 def test_all_rules_together_hold_within_wider_bounds(bounds: object) -> None:
     assert model.explore(model.Rules(), bounds)[1] == ""

@@ -20,7 +20,7 @@ from tests.nodes.node_calls import Client, rows, run
 
 def lose_reply(world: World, beginning: str) -> None:
     """Of the next transaction that puts such a key. For a second after it the catalog's store answers no question."""
-    meta, clock = world.process.meta, world.process.doors.clock
+    meta, clock = world.process.meta, world.process.runtime.clock
     transact, get, away_until_s = meta.transact, meta.get, 0.0
 
     async def lost(compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:

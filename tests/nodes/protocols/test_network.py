@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from elanus.base.errors import ReplyLostError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import LoopTasks
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.transport import CASES, Case, Desk, Postman, raised
@@ -31,7 +31,7 @@ class _Members:
 @pytest.mark.parametrize("codec", [False, True], ids=["direct", "codec"])
 @pytest.mark.parametrize("case", CASES, ids=case_name)
 def test_conforms(case: Case, codec: bool) -> None:
-    async def main(_doors: Doors) -> None:
+    async def main(_runtime: Runtime) -> None:
         await case(_Members(codec))
 
     run(main)
@@ -39,12 +39,12 @@ def test_conforms(case: Case, codec: bool) -> None:
 
 @pytest.mark.parametrize("fault", ["killed", "cut"])
 def test_a_call_whose_process_dies_or_is_cut_off_is_of_unknown_outcome(fault: str) -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         members = _Members(codec=True)
         desk, server, client = Desk(), members.join(), members.join()
         postman = client.connect(await server.serve({Postman: desk}), Postman)
         calling = asyncio.ensure_future(raised(postman.wait(5)))
-        await doors.clock.sleep(1)
+        await runtime.clock.sleep(1)
         if fault == "killed":
             await members.tasks[0].cancel_all()
         else:

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from elanus.base.errors import OverloadedError, ReplyLostError, StorageError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.columns import Column
 from elanus.model.reads import Found, Hits
 from elanus.nodes.coordinator.leader import TIDY_S
@@ -88,29 +88,29 @@ def hits(count: int) -> Hits:
 
 @pytest.mark.parametrize("make", [found, hits])
 def test_a_result_comes_back_as_it_was_or_counts_as_lost(make: Callable[[int], Any]) -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         store = Failing()
-        spills = Spills(doors, store, LIMIT_BYTES, ttl_s=10.0)
+        spills = Spills(runtime, store, LIMIT_BYTES, ttl_s=10.0)
         small, large = make(10), make(1000)
         assert await spills.sent(small) is small and await spills.received(small) is small
         sent = await spills.sent(large)
         assert sent.spilled is not None and sent.nbytes < LIMIT_BYTES
         assert encode(await spills.received(sent)) == encode(large)
-        await doors.clock.sleep(1)
+        await runtime.clock.sleep(1)
         assert not await store.list("")
         await refused(spills.received(sent), ReplyLostError, "not to be had")
 
         sent = await spills.sent(large)
-        await collect_expired(doors, store)
+        await collect_expired(runtime, store)
         assert await store.list("") == [sent.spilled.key]
-        await doors.clock.sleep(11)
-        await collect_expired(doors, store)
+        await runtime.clock.sleep(11)
+        await collect_expired(runtime, store)
         assert not await store.list("")
 
         sent = await spills.sent(large)
         store.fails = True
         assert encode(await spills.received(sent)) == encode(large)
-        await doors.clock.sleep(1)
+        await runtime.clock.sleep(1)
         assert await store.list("") == [sent.spilled.key]
         await refused(spills.sent(large), UnavailableError, "could not be spilled")
 
@@ -118,9 +118,9 @@ def test_a_result_comes_back_as_it_was_or_counts_as_lost(make: Callable[[int], A
 
 
 def test_results_that_share_a_reply_are_spilled_each_by_itself() -> None:
-    async def main(doors: Doors) -> None:
+    async def main(runtime: Runtime) -> None:
         store = Failing()
-        spills = Spills(doors, store, LIMIT_BYTES, ttl_s=10.0)
+        spills = Spills(runtime, store, LIMIT_BYTES, ttl_s=10.0)
         few, refused = (found(5), hits(5)), UnavailableError("moving")
         assert await spills.all_sent(few) is few
         # Small enough for a reply of its own, but not for its share of one.

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.model.channel import Position, pchannel_name, vchannel_name
 from elanus.model.columns import NUMPY_DTYPES, Batch, Column, arrow_type
@@ -129,7 +129,7 @@ class Row:
 
 
 @dataclass
-class TwinShard:
+class ReferenceShard:
     """The rows of a shard, every version ever written."""
 
     schema: CollectionSchema
@@ -166,13 +166,13 @@ def column_of(schema_field: FieldSchema, values: list[Any]) -> Column:
     return Column(np.array([0 if value is None else value for value in values], dtype), valid)
 
 
-class TwinStreaming:
+class FakeStreaming:
     """A streaming node. `refusals` are raised by coming writes before they do anything; `accidents` after the write was
     done; `arrivals` counts writes per shard, done or not."""
 
     def __init__(self, oracle: Oracle) -> None:
         self.oracle = oracle
-        self.shards: dict[str, TwinShard] = {}
+        self.shards: dict[str, ReferenceShard] = {}
         self.refusals: dict[str, list[ElanusError]] = {}
         self.accidents: dict[str, list[ElanusError]] = {}
         self.read_refusals: list[ElanusError] = []
@@ -180,7 +180,7 @@ class TwinStreaming:
         self.reads: list[ShardRead] = []
         self.before_write: list[Any] = []
 
-    def shard(self, vchannel: str) -> TwinShard:
+    def shard(self, vchannel: str) -> ReferenceShard:
         if vchannel not in self.shards:
             raise ChannelNotAvailableError(vchannel)
         return self.shards[vchannel]
@@ -221,7 +221,7 @@ class TwinStreaming:
             raise self.accidents[write.vchannel].pop(0)
         return WriteReply(timestamp, Position(1, shard.sequence))
 
-    def _append(self, shard: TwinShard, write: ShardWrite, batch: Batch, timestamp: int) -> None:
+    def _append(self, shard: ReferenceShard, write: ShardWrite, batch: Batch, timestamp: int) -> None:
         assert set(batch.columns) == {one.field_id for one in shard.schema.fields}
         assert write.partition_ids is not None
         columns = {field_id: python_values(column) for field_id, column in batch.columns.items()}
@@ -231,7 +231,7 @@ class TwinStreaming:
             shard.written[key] = timestamp
             shard.rows.append(Row(key, int(write.partition_ids[index]), timestamp, values))
 
-    def _visible(self, shard: TwinShard, read: ShardRead) -> list[Row]:
+    def _visible(self, shard: ReferenceShard, read: ShardRead) -> list[Row]:
         at = read.at_timestamp or shard.last_timestamp
         names = {one.name: one.field_id for one in shard.schema.fields}
         text = re.sub(r"\{(\w+)\}", r"\1", read.filter)
@@ -248,7 +248,7 @@ class TwinStreaming:
                 newest[row.key] = row
         return sorted(newest.values(), key=lambda row: row.key)
 
-    def _reading(self, read: ShardRead) -> TwinShard:
+    def _reading(self, read: ShardRead) -> ReferenceShard:
         self.reads.append(read)
         if self.read_refusals:
             raise self.read_refusals.pop(0)
@@ -298,7 +298,7 @@ class TwinStreaming:
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
         return await asked_each(self, reads)
 
-    def _fields(self, shard: TwinShard, rows: list[Row], field_ids: tuple[int, ...]) -> dict[int, Column]:
+    def _fields(self, shard: ReferenceShard, rows: list[Row], field_ids: tuple[int, ...]) -> dict[int, Column]:
         found = {field_id: shard.schema.field_by_id(field_id) for field_id in field_ids}
         return {
             field_id: column_of(one, [row.values[field_id] for row in rows])
@@ -347,10 +347,10 @@ def in_range(value: float, radius: float | None, near: float | None, larger: boo
     return value < radius and (near is None or value >= near)
 
 
-class TwinCoordinator:
+class FakeCoordinator:
     """Catalog, ids and time. Pushes invalidations to `proxies` as the contract says; `describes` counts questions."""
 
-    def __init__(self, oracle: Oracle, node: TwinStreaming) -> None:
+    def __init__(self, oracle: Oracle, node: FakeStreaming) -> None:
         self.oracle = oracle
         self.node = node
         self.node_id = 1
@@ -404,7 +404,7 @@ class TwinCoordinator:
         pchannels = [pchannel_name(number) for number in range(request.shard_count)]
         vchannels = [vchannel_name(one, collection_id, number) for number, one in enumerate(pchannels)]
         for vchannel in vchannels:
-            self.node.shards[vchannel] = TwinShard(request.schema)
+            self.node.shards[vchannel] = ReferenceShard(request.schema)
         self.views[(request.database, request.schema.name)] = CollectionView(
             description=CollectionReply(
                 database=request.database,
@@ -558,18 +558,18 @@ class TwinCoordinator:
 
 
 class Bench:
-    """A proxy over the twin."""
+    """A proxy over the reference."""
 
     def __init__(self) -> None:
         self.clock = StillClock()
         self.random = CountingRandom()
         oracle = Oracle(self.clock)
-        self.node = TwinStreaming(oracle)
-        self.coordinator = TwinCoordinator(oracle, self.node)
-        doors = Doors(self.clock, self.random, None, None, None)  # type: ignore[arg-type]
+        self.node = FakeStreaming(oracle)
+        self.coordinator = FakeCoordinator(oracle, self.node)
+        runtime = Runtime(self.clock, self.random, None, None, None)  # type: ignore[arg-type]
         self.nodes = {1: self.node}
-        self.services = Services(doors)
-        self.proxy = Proxy(doors, self.coordinator, self.nodes, services=self.services)
+        self.services = Services(runtime)
+        self.proxy = Proxy(runtime, self.coordinator, self.nodes, services=self.services)
         self.coordinator.proxies.append(self.proxy)
 
     def rows(self) -> int:

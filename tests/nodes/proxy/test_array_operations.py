@@ -33,7 +33,7 @@ def column(rows: list[list[Any] | None], element: DataType) -> Column:
     return Column(values, None if valid.all() else valid)
 
 
-def twin(operation: FieldOperation, current: list[Any] | None, payload: list[Any] | None) -> list[Any] | None:
+def reference(operation: FieldOperation, current: list[Any] | None, payload: list[Any] | None) -> list[Any] | None:
     """One row."""
     if current is None and payload is None:
         return None
@@ -52,7 +52,7 @@ def test_arrays_change_as_lists_do(data: st.DataObject, element: DataType, opera
     changed = operated(field, operation, column(rows, element), column(payload, element))
     valid = np.ones(len(rows), np.bool_) if changed.valid is None else changed.valid
     found = [row if ok else None for row, ok in zip(changed.values.to_pylist(), valid, strict=True)]
-    assert found == [twin(operation, *pair) for pair in zip(rows, payload, strict=True)]
+    assert found == [reference(operation, *pair) for pair in zip(rows, payload, strict=True)]
     assert changed.values.type == arrow_type(DataType.ARRAY, element)
 
 

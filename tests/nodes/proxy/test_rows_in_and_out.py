@@ -1,4 +1,4 @@
-"""Rows go in and come out again: the paths of insert, search, query, delete and upsert over the twin."""
+"""Rows go in and come out again: the paths of insert, search, query, delete and upsert over the reference."""
 
 from __future__ import annotations
 

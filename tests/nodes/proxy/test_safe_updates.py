@@ -1,4 +1,4 @@
-"""Conditional upserts and changes at a path, over the twin: what is written, what is told, and what is refused."""
+"""Conditional upserts and changes at a path, over the reference: what is written, what is told, and what is refused."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import ConsistencyLevel, DataType
 from elanus.nodes.protocols.contracts import CollectionView
 from elanus.nodes.proxy.cache import CollectionCache
-from tests.nodes.proxy.fake_roles import Bench, TwinCoordinator
+from tests.nodes.proxy.fake_roles import Bench, FakeCoordinator
 from tests.nodes.proxy.requests import (
     ID,
     NAME,
@@ -212,7 +212,7 @@ def test_an_alias_is_as_good_as_the_name() -> None:
     asyncio.run(main())
 
 
-class SlowCoordinator(TwinCoordinator):
+class SlowCoordinator(FakeCoordinator):
     """Answers `describe` only when told to."""
 
     def __init__(self, bench: Bench) -> None:

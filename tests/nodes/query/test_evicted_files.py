@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from elanus.app.server.roles import Footing
+from elanus.app.server.roles import ProcessContext
 from elanus.base.errors import OverloadedError, StorageError
 from elanus.model.chains import Chain, Limit
 from elanus.model.channel import ORIGIN
@@ -33,11 +33,11 @@ class WatchedRoles(CachingRoles):
 
     made: list[WatchedRoles] = []
 
-    def __init__(self, footing: Footing) -> None:
-        super().__init__(footing)
+    def __init__(self, context: ProcessContext) -> None:
+        super().__init__(context)
         self.most_bytes = 0
         self.made.append(self)
-        disk: Any = footing.doors.files
+        disk: Any = context.runtime.files
         take = disk.take
 
         def noted(content: Any, data: bytes) -> None:
@@ -95,7 +95,7 @@ def test_what_is_left_of_released_collections_takes_no_room() -> None:
         await world.settle()
         node = world.process.query[1]
         assert isinstance(node, QueryNode) and not node.held
-        assert node._shelf.near_bytes == 0 and not node._decoded._held
+        assert node._file_cache.near_bytes == 0 and not node._decoded._held
 
     run(scenario, parts=CachingRoles)
 
@@ -198,7 +198,7 @@ async def near_after_load(world: World, client: Client, **properties: str) -> se
 
 def near_files(world: World) -> set[str]:
     """Their endings."""
-    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._shelf._near}
+    return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._file_cache._near}
 
 
 def test_warm_up_is_chosen_as_in_milvus() -> None:
@@ -244,7 +244,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
         (held,) = node.held
         for steps in range(0, 60, 2):
             await node.release((held,), load.coordinator_term)
-            assert node._shelf.near_bytes == 0
+            assert node._file_cache.near_bytes == 0
             first = asyncio.ensure_future(node.load(load))
             for _ in range(steps):
                 await asyncio.sleep(0)
@@ -252,7 +252,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
             await node.load(load)
             await asyncio.gather(first, return_exceptions=True)
             assert node.held == (held,)
-            assert set(node._shelf._near) <= {file for files in node._files.values() for file in files.all}
+            assert set(node._file_cache._near) <= {file for files in node._files.values() for file in files.all}
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)
 
@@ -283,7 +283,7 @@ def test_an_index_without_room_is_done_without() -> None:
                 assert [one["id"] for one in found] == np.argsort(squares, kind="stable")[:5].tolist()
                 assert found[0]["vector"] == vectors[number].tolist()
             await world.sleep(2)
-        assert node._shelf.kept_pieces.nbytes, "rows were read alone"
+        assert node._file_cache.kept_pieces.nbytes, "rows were read alone"
         assert any(segment.indexes[field_id].value is not None for segment in segments)
 
     run(scenario, Options(compacts=False), parts=RoomyRoles)

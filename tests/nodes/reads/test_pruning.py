@@ -100,7 +100,7 @@ def test_answers_are_those_of_all_segments(monkeypatch: pytest.MonkeyPatch) -> N
 CLUSTERED = (ID, VECTOR, msgspec.structs.replace(VALUE, is_clustering_key=True))
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_one_in_a_hundred_rows_of_a_clustered_collection_are_in_few_segments() -> None:
     """A filter that passes 1 % of the rows opens at most 5 % of the segments."""
     opened: list[float] = []

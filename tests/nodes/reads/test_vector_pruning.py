@@ -91,7 +91,7 @@ def noted(patch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("metric", "spread"), [("L2", 0.05), *(pytest.param(*one, marks=pytest.mark.drill) for one in FURTHER)]
+    ("metric", "spread"), [("L2", 0.05), *(pytest.param(*one, marks=pytest.mark.extended) for one in FURTHER)]
 )
 def test_answers_are_those_of_all_segments(metric: str, spread: float, monkeypatch: pytest.MonkeyPatch) -> None:
     opened = noted(monkeypatch)

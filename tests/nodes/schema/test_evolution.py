@@ -171,7 +171,7 @@ def test_one_history() -> None:
     play(steps, codec=True)
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @settings(max_examples=6, suppress_health_check=[HealthCheck.too_slow])
 @given(steps=STEPS, codec=st.booleans())
 def test_any_sequence_of_steps_equals_the_model(steps: list[tuple[str, Any]], codec: bool) -> None:

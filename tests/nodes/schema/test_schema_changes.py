@@ -119,9 +119,9 @@ async def stored_fields(world: World, client: Client) -> set[int]:
     process, found = world.process, set[int]()
     described = await client.proxy.describe_collection(CollectionRequest(collection=client.name))
     for vchannel in described.virtual_channels:
-        head = await Manifests(process.doors, process.meta, process.objects).read(vchannel)
+        head = await Manifests(process.runtime, process.meta, process.objects).read(vchannel)
         for entry in () if head is None else head.manifest.segments:
-            file = ScalarFile(await map_verified(process.doors, process.objects, entry.scalars), "scalars")
+            file = ScalarFile(await map_verified(process.runtime, process.objects, entry.scalars), "scalars")
             found |= {*entry.vectors, *(number for number in range(100, 120) if file.has(number))}
     return found
 

@@ -104,7 +104,7 @@ async def text_files(world: World, client: Client) -> list[TextFile]:
     """Those that the newest manifest names."""
     process = world.process
     (vchannel,) = (await client.proxy.describe_collection(CollectionRequest(collection="c"))).virtual_channels
-    head = await Manifests(process.doors, process.meta, process.objects).read(vchannel)
+    head = await Manifests(process.runtime, process.meta, process.objects).read(vchannel)
     assert head is not None
     return [one for entry in head.manifest.segments for files in entry.texts.values() for one in files]
 

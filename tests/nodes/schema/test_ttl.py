@@ -44,7 +44,7 @@ LEVELS = (
 )
 
 
-class Twin:
+class Reference:
     """The rows by key: value, and until when they live."""
 
     def __init__(self, world: World) -> None:
@@ -53,44 +53,46 @@ class Twin:
 
     @property
     def now_us(self) -> int:
-        return self.world.process.doors.clock.now_ms() * 1000
+        return self.world.process.runtime.clock.now_ms() * 1000
 
     def living(self) -> dict[int, int]:
         now_us = self.now_us
         return {key: value for key, (value, until) in sorted(self.rows.items()) if until is None or until > now_us}
 
 
-async def check(client: Client, twin: Twin) -> None:
+async def check(client: Client, reference: Reference) -> None:
     """Every kind of read, all of them in a time in which no row goes."""
     while True:
-        living = twin.living()
+        living = reference.living()
         keys = list(living)
         found: list[Any] = [await client.values(), await client.count(), await client.ids("value % 2 == 0")]
         found.append(sorted(key for key, _ in await client.search([0, 0], 20)))
         found.append(sorted(key for key, _ in await client.search([0, 0], 20, filter="id > 3")))
         weaker = [await client.rows("", ("id", "until"), consistency=Consistency(level=level)) for level in LEVELS]
-        if twin.living() == living:
+        if reference.living() == living:
             break
     even = [key for key, value in living.items() if value % 2 == 0]
     assert found == [living, len(living), even, keys, [key for key in keys if key > 3]]
     for level, seen in zip(LEVELS, weaker, strict=True):
         times = [datetime.fromisoformat(one["until"]).timestamp() for one in seen if one["until"] is not None]
-        assert all(time * 10**6 > twin.now_us for time in times), level.name
+        assert all(time * 10**6 > reference.now_us for time in times), level.name
 
 
-async def step(client: Client, twin: Twin, what: str, how: Any, number: int) -> None:
+async def step(client: Client, reference: Reference, what: str, how: Any, number: int) -> None:
     match what:
         case "upsert":
-            until = {key: None if lives_s is None else twin.now_us + lives_s * 10**6 for key, lives_s in how.items()}
+            until = {
+                key: None if lives_s is None else reference.now_us + lives_s * 10**6 for key, lives_s in how.items()
+            }
             await client.upsert([row(key, number, until=until[key]) for key in how])
-            twin.rows |= {key: (number, until[key]) for key in how}
+            reference.rows |= {key: (number, until[key]) for key in how}
         case "change":
-            if how in twin.living():
+            if how in reference.living():
                 await client.upsert([{"id": how, "value": number}], partial_update=True)
-                twin.rows[how] = (number, twin.rows[how][1])
+                reference.rows[how] = (number, reference.rows[how][1])
         case "delete":
             await client.delete(f"value == {how}")
-            twin.rows = {key: one for key, one in twin.rows.items() if one[0] != how}
+            reference.rows = {key: one for key, one in reference.rows.items() if one[0] != how}
         case "sleep":
             await client.world.sleep(how)
         case "restart":
@@ -105,11 +107,11 @@ async def step(client: Client, twin: Twin, what: str, how: Any, number: int) -> 
 @given(STEPS, st.integers(1, 2))
 def test_rows_live_until_their_time(steps: list[tuple[str, Any]], shards: int) -> None:
     async def scenario(world: World) -> None:
-        client, twin = Client(world, fields=(*FIELDS, UNTIL)), Twin(world)
+        client, reference = Client(world, fields=(*FIELDS, UNTIL)), Reference(world)
         await client.create(shard_count=shards, properties={TTL_FIELD_PROPERTY: "until"})
         for number, (what, how) in enumerate(steps):
-            await step(client, twin, what, how, number)
-            await check(client, twin)
+            await step(client, reference, what, how, number)
+            await check(client, reference)
 
     run(scenario, Options())
 
@@ -120,14 +122,14 @@ def test_expired_rows_leave_the_files(retention_s: int) -> None:
     segment's time is over."""
 
     async def scenario(world: World) -> None:
-        client, twin = Client(world, fields=(*FIELDS, UNTIL)), Twin(world)
+        client, reference = Client(world, fields=(*FIELDS, UNTIL)), Reference(world)
         await client.create(properties={TTL_FIELD_PROPERTY: "until"})
 
         async def stored() -> int:
             found = await client.proxy.list_segments(CollectionRequest(collection="c"))
             return sum(segment.row_count for segment in found)
 
-        begun_us = twin.now_us
+        begun_us = reference.now_us
         lives_s = {1: 5, 2: 6, 3: 100, 4: 200}
         await client.insert([row(key, until=begun_us + lives * 10**6) for key, lives in lives_s.items()])
         await client.insert([row(5, until=None)])
@@ -177,10 +179,10 @@ def test_an_iterator_has_the_rows_that_lived_when_it_began(knows: bool) -> None:
     from the files that lived then."""
 
     async def scenario(world: World) -> None:
-        client, twin = Client(world, fields=(*FIELDS, UNTIL)), Twin(world)
+        client, reference = Client(world, fields=(*FIELDS, UNTIL)), Reference(world)
         await client.create(properties={TTL_FIELD_PROPERTY: "until"})
         lives_s = {1: 5, 2: 100, 3: 30, 4: 400}
-        await client.insert([row(key, until=twin.now_us + lives * 10**6) for key, lives in lives_s.items()])
+        await client.insert([row(key, until=reference.now_us + lives * 10**6) for key, lives in lives_s.items()])
         await client.flush()
         await world.sleep(10)
         pages, around = Pages(client), Pages(client, ids=Column(np.array([3])))

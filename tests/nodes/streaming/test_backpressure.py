@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import DiskFullError, ElanusError
 from elanus.quotas.errors import MemoryFullError
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
@@ -18,8 +18,8 @@ from tests.nodes.node_calls import Client, rows
 def test_a_node_without_room_takes_no_writes(error: type[ElanusError]) -> None:
     memory_share, free_bytes = 0.5, 1 << 40
 
-    def make(footing: Footing) -> Roles:
-        return Roles(replace(footing, free_bytes=lambda: free_bytes, memory_share=lambda: memory_share))
+    def make(context: ProcessContext) -> Roles:
+        return Roles(replace(context, free_bytes=lambda: free_bytes, memory_share=lambda: memory_share))
 
     async def scenario(world: ClusterWorld) -> None:
         nonlocal memory_share, free_bytes
@@ -47,8 +47,8 @@ def test_a_node_without_room_takes_no_writes(error: type[ElanusError]) -> None:
 def test_writes_wait_the_longer_the_less_memory_is_left() -> None:
     memory_share = 0.0
 
-    def make(footing: Footing) -> Roles:
-        return Roles(replace(footing, memory_share=lambda: memory_share))
+    def make(context: ProcessContext) -> Roles:
+        return Roles(replace(context, memory_share=lambda: memory_share))
 
     async def scenario(world: ClusterWorld) -> None:
         nonlocal memory_share

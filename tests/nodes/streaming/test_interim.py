@@ -13,7 +13,7 @@ from elanus.base.errors import OverloadedError
 from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import Client, rows, run
 from tests.support.filled import create
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +50,7 @@ def recall(client: MilvusClient, values: np.ndarray, alive: np.ndarray, filter_:
 @pytest.mark.parametrize("enabled", ["true", "false"])
 def test_growing_rows_are_searched_through_an_index_and_nothing_else_changes(tmp_path: Path, enabled: str) -> None:
     flags = ("--set", f"index.interim_enabled={enabled}", "--set", "log.pchannel_count=1", "--log-level", "info")
-    server = DrillServer(tmp_path / "data", *flags).wait_ready()
+    server = LocalServer(tmp_path / "data", *flags).wait_ready()
     client = MilvusClient(server.uri)
     try:
         create(client, "growing", DIMENSION, {"index_type": "HNSW", "metric_type": "L2"}, num_shards=1)

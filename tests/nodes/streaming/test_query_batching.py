@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from elanus.base.errors import ElanusError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN
 from elanus.model.errors import ChannelNotAvailableError, SegmentNotFoundError
 from elanus.model.reads import Found, ShardRead, VectorQuery
@@ -181,18 +181,18 @@ class Node:
         return Found(row_count=read.segment_ids[0])
 
 
-def played(scenario: Callable[[Doors, Node, Callable[[int], Any]], Any]) -> None:
-    async def main(doors: Doors) -> None:
-        node, together = Node(), Together(doors.clock)
-        await scenario(doors, node, lambda number: outcome(together.query(cast("Any", node), part(number))))
+def played(scenario: Callable[[Runtime, Node, Callable[[int], Any]], Any]) -> None:
+    async def main(runtime: Runtime) -> None:
+        node, together = Node(), Together(runtime.clock)
+        await scenario(runtime, node, lambda number: outcome(together.query(cast("Any", node), part(number))))
 
     virtual_time.run(main)
 
 
 def test_parts_that_come_at_about_the_same_time_go_together() -> None:
-    async def scenario(doors: Doors, node: Node, ask: Callable[[int], Any]) -> None:
+    async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
         async def later(number: int) -> Any:
-            await doors.clock.sleep(0)
+            await runtime.clock.sleep(0)
             return await ask(number)
 
         one, nothing, three, last = await asyncio.gather(ask(1), ask(0), later(3), later(4))
@@ -206,7 +206,7 @@ def test_parts_that_come_at_about_the_same_time_go_together() -> None:
 
 
 def test_a_call_that_fails_fails_for_all_parts_and_no_later_one() -> None:
-    async def scenario(doors: Doors, node: Node, ask: Callable[[int], Any]) -> None:
+    async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
         node.fails = True
         found = await asyncio.gather(ask(1), ask(2))
         assert [type(one) for one in found] == [UnavailableError] * 2 and found[0] is not found[1]
@@ -217,9 +217,9 @@ def test_a_call_that_fails_fails_for_all_parts_and_no_later_one() -> None:
 
 
 def test_a_part_whose_caller_is_gone_leaves_no_other_waiting() -> None:
-    async def scenario(doors: Doors, node: Node, ask: Callable[[int], Any]) -> None:
+    async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
         first, second = asyncio.ensure_future(ask(1)), asyncio.ensure_future(ask(2))
-        await doors.clock.sleep(0)
+        await runtime.clock.sleep(0)
         first.cancel()
         assert isinstance(await second, ElanusError)
         assert (await ask(2)).row_count == 2

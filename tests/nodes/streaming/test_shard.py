@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from elanus.base.errors import UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.model.schema import CollectionSchema
@@ -53,8 +53,8 @@ def test_an_owner_serves_the_manifest_before_its_own_flush() -> None:
 def test_a_read_does_not_wait_for_a_view_where_the_channel_was() -> None:
     """When all nodes of a cluster start, the first streaming node gets every channel and soon gives some away."""
 
-    async def main(doors: Doors) -> None:
-        channel = Channel(doors, "dml_0", cast("Coordinator", None), cast("ChannelNode", None), log_is_shared=True)
+    async def main(runtime: Runtime) -> None:
+        channel = Channel(runtime, "dml_0", cast("Coordinator", None), cast("ChannelNode", None), log_is_shared=True)
         shard = Shard(manifest(1, Position(1, 3)), SCHEMA, committed=True, replay_after=ORIGIN)
         channel.shards[shard.vchannel] = shard
         shard.expect(True)

@@ -8,7 +8,7 @@ from typing import Any, cast
 from hypothesis import given
 from hypothesis import strategies as st
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import elected
 from elanus.meta.memory import open_memory
 from elanus.meta.store import Put
@@ -56,10 +56,10 @@ def test_timestamps_rise_inside_their_window(steps: list[tuple[int, int, int]]) 
 
 
 def test_windows_never_go_back_though_the_clock_does() -> None:
-    async def main(doors: Doors) -> None:
-        clock = cast("VirtualClock", doors.clock)
+    async def main(runtime: Runtime) -> None:
+        clock = cast("VirtualClock", runtime.clock)
         guard = elected(1)
-        meta = open_memory(doors)
+        meta = open_memory(runtime)
         await meta.transact((), (Put(guard.key, b""),))
         oracle = TimestampOracle(meta, clock, guard)
         await oracle.start()

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from elanus.app.server.roles import Footing, MakeRoles, Roles
+from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import ElanusError, OutcomeUnknownError, ReplyLostError, UnavailableError
 from elanus.meta.etcd import EtcdMetaStore
 from elanus.meta.etcd_client import Client, Way
@@ -187,7 +187,7 @@ class Sinking(Stamps):
 class SinkingNode(StreamingNode):
     def _new_channel(self, pchannel: str) -> Any:
         owned = super()._new_channel(pchannel)
-        owned.channel.stamps = Sinking(self._storage.doors.clock, self._coordinator)
+        owned.channel.stamps = Sinking(self._storage.runtime.clock, self._coordinator)
         return owned
 
 
@@ -209,9 +209,9 @@ class Heedless:
 
 
 class UnfencedRoles(Roles):
-    def __init__(self, footing: Footing) -> None:
-        super().__init__(footing)
-        log: Any = footing.log
+    def __init__(self, context: ProcessContext) -> None:
+        super().__init__(context)
+        log: Any = context.log
         log._log._store = Heedless(log._log._store)
 
 
@@ -414,9 +414,9 @@ def stores(kind: type[EtcdMetaStore]) -> type[Roles]:
     """Roles whose metadata store is such a client of etcd."""
 
     class Storing(Roles):
-        def __init__(self, footing: Footing) -> None:
-            super().__init__(footing)
-            meta: Any = footing.meta
+        def __init__(self, context: ProcessContext) -> None:
+            super().__init__(context)
+            meta: Any = context.meta
             meta.store.__class__ = kind
 
     return Storing

@@ -41,7 +41,7 @@ def found(name: str) -> str:
     return ""
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("name", SWITCHED_OFF)
 def test_a_part_of_the_rule_switched_off_is_found(name: str) -> None:
     said = found(name)

@@ -10,7 +10,7 @@ from elanus.testing.sim.run import play
 
 @pytest.mark.parametrize(
     "seeds",
-    [pytest.param(range(1, 2), marks=pytest.mark.slow), pytest.param(range(2, 12), marks=pytest.mark.drill)],
+    [pytest.param(range(1, 2), marks=pytest.mark.slow), pytest.param(range(2, 12), marks=pytest.mark.extended)],
     ids=["one", "more"],
 )
 def test_who_is_told_to_have_written_has(seeds: range) -> None:

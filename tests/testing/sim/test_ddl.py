@@ -11,7 +11,7 @@ import pytest
 
 from elanus.app.admin.catalog_replay import Draft
 from elanus.app.admin.rebuild import rebuild_meta
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import MetaStore, Transaction
 from elanus.model.requests import CollectionRequest
 from elanus.model.snapshots import CreateSnapshotRequest
@@ -35,8 +35,8 @@ FAULTS = ("meta_full", "meta_full", "meta_full", "meta_lost", "crash")
 COORDINATORS = ("coordinator-1", "coordinator-2")
 
 
-async def rebuild(doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
-    made = await rebuild_meta(doors, meta, objects, ObjectLog(doors, objects), lambda _: None)
+async def rebuild(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
+    made = await rebuild_meta(runtime, meta, objects, ObjectLog(runtime, objects), lambda _: None)
     assert not made.lost, made.lost
 
 
@@ -131,7 +131,8 @@ SEEDS_MAX = 60
 
 
 @pytest.mark.parametrize(
-    "rule", [pytest.param(rule, marks=[pytest.mark.drill] if one[0] > 2 else []) for rule, one in SWITCHED_OFF.items()]
+    "rule",
+    [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 2 else []) for rule, one in SWITCHED_OFF.items()],
 )
 @pytest.mark.slow
 def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:

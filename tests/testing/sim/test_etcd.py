@@ -22,7 +22,7 @@ def test_a_watch_finds_the_one_change_among_many(others: int) -> None:
         trace = Trace(loop.time)
         server = MetaServer(random.Random(1), trace, lambda promise: pytest.fail(str(promise)))
         host = Host("proxy-1", "proxy", 1, trace)
-        client = MetaClient(server, host, host.doors(lambda *_: None))
+        client = MetaClient(server, host, host.runtime(lambda *_: None))
         begun = server.state.revision
         for number in range(others):
             server.execute([Put("other", str(number).encode())])

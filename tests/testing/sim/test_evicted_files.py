@@ -1,6 +1,6 @@
 """A simulated cluster whose query nodes have room for a part of what they load: files come and leave all the time,
 while processes die, stores fail and clocks jump, and every promise is kept. What breaks without the rules of
-`segment.shelf`, `tests/segment/test_file_cache.py` shows."""
+`segment.file_cache`, `tests/segment/test_file_cache.py` shows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from elanus.testing.sim.run import play
 from tests.testing.sim.mutants import many, with_indexes
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_nothing_is_lost_where_files_come_and_leave(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str] = []
     give_back = OverwritingCache.give_back

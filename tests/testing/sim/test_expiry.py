@@ -181,7 +181,7 @@ SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
 }
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
 def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*SWITCHED_OFF[rule])

@@ -1,4 +1,4 @@
-"""The checker of client histories, against a dumb twin that tries every order."""
+"""The checker of client histories, against a dumb reference that tries every order."""
 
 from __future__ import annotations
 

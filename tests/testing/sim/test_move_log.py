@@ -12,7 +12,7 @@ from elanus.app.admin.move_log import LogPlace, move_channels
 from elanus.app.admin.store_migration import TransferError
 from elanus.app.server.cluster_id import MovedError, settle_log
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import MetaStore
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, row
@@ -31,15 +31,15 @@ class Mover:
         self._cluster = cluster
         self.said: list[str] = []
 
-    async def __call__(self, doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
+    async def __call__(self, runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
         """As a command."""
         shape = self._cluster.shape
         places = {
-            False: LogPlace(OBJECTS, ObjectLog(doors, objects)),
-            True: LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], doors)),
+            False: LogPlace(OBJECTS, ObjectLog(runtime, objects)),
+            True: LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
         }
         on_broker = shape.log_on_broker
-        await move_channels(doors, meta, objects, (places[on_broker], places[not on_broker]), self.said.append)
+        await move_channels(runtime, meta, objects, (places[on_broker], places[not on_broker]), self.said.append)
 
 
 async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: int) -> bool:
@@ -114,18 +114,18 @@ def test_a_move_that_was_begun_can_be_taken_back() -> None:
         await client.upsert([row(number, 1) for number in range(40)])
         await cluster.stop()
 
-        async def move(doors: Doors, meta: MetaStore, objects: ObjectStore, *, back: bool) -> None:
+        async def move(runtime: Runtime, meta: MetaStore, objects: ObjectStore, *, back: bool) -> None:
             def say(_: str) -> None:
                 if not back:
                     raise Interrupted
 
             places = (
-                LogPlace(OBJECTS, ObjectLog(doors, objects)),
-                LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], doors)),
+                LogPlace(OBJECTS, ObjectLog(runtime, objects)),
+                LogPlace(BROKER, shape.broker.log(shape.hosts["streaming-1"], runtime)),
             )
-            await move_channels(doors, meta, objects, places[::-1] if back else places, say)
+            await move_channels(runtime, meta, objects, places[::-1] if back else places, say)
 
-        async def start(_: Doors, meta: MetaStore, __: ObjectStore) -> None:
+        async def start(_: Runtime, meta: MetaStore, __: ObjectStore) -> None:
             await settle_log(meta, OBJECTS)
 
         with pytest.raises(Interrupted):

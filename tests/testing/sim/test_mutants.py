@@ -25,7 +25,7 @@ def found(name: str) -> str:
     return ""
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.apart
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_rule_switched_off_is_found(name: str, record_property: pytest.RecordProperty) -> None:

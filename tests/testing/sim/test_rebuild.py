@@ -7,7 +7,7 @@ import random
 import pytest
 
 from elanus.app.admin.rebuild import rebuild_meta
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import MetaStore
 from elanus.objects.store import ObjectStore
 from elanus.testing.client import Client, row
@@ -28,9 +28,9 @@ def test_no_row_is_lost_with_the_metadata(seed: int, on_broker: bool) -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         shape = cluster.shape
 
-        async def command(doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
-            log = shape.broker.log(shape.hosts["streaming-1"], doors) if on_broker else ObjectLog(doors, objects)
-            await rebuild_meta(doors, meta, objects, log, lambda _: None)
+        async def command(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
+            log = shape.broker.log(shape.hosts["streaming-1"], runtime) if on_broker else ObjectLog(runtime, objects)
+            await rebuild_meta(runtime, meta, objects, log, lambda _: None)
 
         client, expected = Client(cluster), dict[int, int]()
         await client.create(shard_count=2)

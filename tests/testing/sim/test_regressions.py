@@ -59,7 +59,7 @@ LONG = {"2", "8", "56", "104", "113", "136", "141", "377", "10191"}
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.drill] * (name.split("-")[0] in LONG)) for name in CAUSES]
+    "name", [pytest.param(name, marks=[pytest.mark.extended] * (name.split("-")[0] in LONG)) for name in CAUSES]
 )
 def test_it_stays_mended(name: str) -> None:
     outcome = play(msgspec.json.decode((PLANS / f"{name}.json").read_bytes(), type=Plan))

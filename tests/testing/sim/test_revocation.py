@@ -16,7 +16,9 @@ from elanus.testing.sim.revocation import play_revocation
 from elanus.testing.sim.run import make_cluster
 
 
-@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 160), marks=pytest.mark.drill)], ids=["few", "many"])
+@pytest.mark.parametrize(
+    "seeds", [range(4), pytest.param(range(4, 160), marks=pytest.mark.extended)], ids=["few", "many"]
+)
 def test_nobody_uses_a_right_after_it_was_taken_away(seeds: range) -> None:
     for seed in seeds:
         outcome = play_revocation(seed)
@@ -28,7 +30,7 @@ class Trusting(Roles):
 
     def proxy(self, *arguments: Any, **named: Any) -> Proxy:
         made = super().proxy(*arguments, **named)
-        made.access = KnownAccess(self.footing.doors.clock, made.access.coordinator, inf)
+        made.access = KnownAccess(self.context.runtime.clock, made.access.coordinator, inf)
         return made
 
 
@@ -49,7 +51,8 @@ SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
 
 
 @pytest.mark.parametrize(
-    "rule", [pytest.param(rule, marks=[pytest.mark.drill] if one[0] > 4 else []) for rule, one in SWITCHED_OFF.items()]
+    "rule",
+    [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 4 else []) for rule, one in SWITCHED_OFF.items()],
 )
 def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     seeds, place, name, instead = SWITCHED_OFF[rule]

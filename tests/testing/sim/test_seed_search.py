@@ -16,7 +16,7 @@ from tests.testing.sim.mutants import MUTANTS
 RUNS_MAX = 30
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 def test_a_failing_run_is_made_small_and_written_down() -> None:
     mutant = MUTANTS["collected-by-age-alone"]
     broken = partial(play, make=mutant.make)

@@ -59,7 +59,7 @@ def play_seeds(number: int, report: Path) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, env=environment, preexec_fn=giving_way())
 
 
-@pytest.mark.drill
+@pytest.mark.extended
 @pytest.mark.apart
 def test_many_seeds_hold(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # It takes as long as what runs beside it allows; what ends it is the processor time of its processes.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers import DrillServer
+from tests.support.servers import LocalServer
 from tests.wire.rest.rest_client import RestClient
 
 
@@ -19,7 +19,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def address(shared: Path) -> Iterator[str]:
-    server = DrillServer(shared.parent / "data", "--set", f"storage.places=file://{shared}").wait_ready()
+    server = LocalServer(shared.parent / "data", "--set", f"storage.places=file://{shared}").wait_ready()
     yield server.uri.removeprefix("http://")
     server.kill()
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.http.application import HttpRequest, Peer
 from elanus.wire.rest.dispatch import RestFront
 from elanus.wire.rest.origin_check import refusal
@@ -43,7 +43,7 @@ def test_who_may_ask(host: str, origin: str, peer: Peer, allowed: tuple[str, ...
 def test_a_login_that_waits_for_its_turn_ends_with_the_requests_time() -> None:
     async def main() -> int:
         calls: Any = SimpleNamespace(identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print)
-        front = RestFront(real_doors(lambda name, error: None), calls, version="", allowed=frozenset())
+        front = RestFront(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())
         headers = ((b"host", b"localhost"), (b"request-timeout", b"0.01"))
         request = HttpRequest("POST", "/v2/vectordb/collections/list", headers, b"{}", HERE)
         return (await asyncio.wait_for(front.respond(request), 5)).status

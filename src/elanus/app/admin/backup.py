@@ -23,7 +23,7 @@ from elanus.app.admin.store_migration import Say, is_whole
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.bounded_gather import side_by_side
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import (
     BACKUP_ENDING,
     BACKUPS_PREFIX,
@@ -75,11 +75,11 @@ class BackupReport:
     copied_bytes: int
 
 
-async def back_up(doors: Doors, server: Backups, target: ObjectStore, say: Say) -> BackupReport:
+async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: Say) -> BackupReport:
     """Take a moment of the server and copy it. CorruptedError names a file that does not arrive as it was written."""
     taken = await server.take_moment()
     try:
-        download = _Download(doors, server, taken.moment_id)
+        download = _Download(runtime, server, taken.moment_id)
         data = b"".join(await download.fetched(taken.file))
         moment = decode_moment(data, taken.file.key)
         files = moment.files
@@ -92,7 +92,7 @@ async def back_up(doors: Doors, server: Backups, target: ObjectStore, say: Say) 
         size = sum(file.size_bytes for file in new)
         say(f"{len(moment.collections)} collections; to copy: {len(new)} of {len(files)} files, {size // MIB} MiB")
         await download.copy(new, target, say)
-        name = backup_name(moment, doors.random.token())
+        name = backup_name(moment, runtime.random.token())
         await target.put(backup_key(name), data)
         # Whoever deletes old backups meanwhile deletes files that no backup names, as these were until now.
         await download.copy(await missing(), target, say)
@@ -106,8 +106,8 @@ async def back_up(doors: Doors, server: Backups, target: ObjectStore, say: Say) 
 class _Download:
     """Files of a moment on their way."""
 
-    def __init__(self, doors: Doors, server: Backups, moment_id: int) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, server: Backups, moment_id: int) -> None:
+        self._runtime = runtime
         self._server = server
         self._moment_id = moment_id
         self._large = asyncio.Lock()
@@ -119,7 +119,7 @@ class _Download:
         for offset in range(0, file.size_bytes, PIECE_BYTES_MAX):
             request = PieceRequest(moment_id=self._moment_id, key=file.key, offset=offset, length=PIECE_BYTES_MAX)
             pieces.append(await self._server.read_piece(request))
-        found = sum(map(len, pieces)), await self._doors.compute.run_io(checksum, pieces)
+        found = sum(map(len, pieces)), await self._runtime.compute.run_io(checksum, pieces)
         if found != (file.size_bytes, file.checksum):
             raise CorruptedError(f"{file.key} does not arrive as it was written: the server's copy is damaged")
         return pieces
@@ -153,12 +153,12 @@ async def backup_in(source: ObjectStore, name: str) -> Backup:
     return Backup(parse_backup_key(keys[-1]), decode_moment(await source.get(keys[-1]), keys[-1]))
 
 
-async def verify(doors: Doors, source: ObjectStore, backup: Backup) -> list[str]:
+async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[str]:
     """Read every file of a backup; the names of those that are missing or damaged."""
     damaged: list[str] = []
 
     async def look(file: FileRef) -> None:
-        if not await is_whole(doors, source, file):
+        if not await is_whole(runtime, source, file):
             damaged.append(file.key)
 
     await side_by_side([partial(look, file) for file in backup.moment.files.values()])

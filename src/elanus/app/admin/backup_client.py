@@ -19,7 +19,7 @@ import msgspec
 from elanus.app.embedded import address
 from elanus.base.errors import PASSING, Action, ElanusError, UnavailableError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.protocols.backup import (
     KeptMoment,
     NewFile,
@@ -88,9 +88,9 @@ def _host_and_port(url: SplitResult) -> tuple[str, int]:
 class ServedBackups:
     """Implements `backup_contracts.Backups`."""
 
-    def __init__(self, doors: Doors, place: str, token: str) -> None:
+    def __init__(self, runtime: Runtime, place: str, token: str) -> None:
         """`token`: `USER:PASSWORD`; empty where nobody asks."""
-        self._doors = doors
+        self._runtime = runtime
         self._place = place
         self._connect = connector(place)
         self._idle: list[HTTPConnection] = []
@@ -131,12 +131,12 @@ class ServedBackups:
     # --- calls ------------------------------------------------------------------------------------------------------
     async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
         """The answer. Errors of the call; UnavailableError when no server answers for `PATIENCE_S`."""
-        clock, body = self._doors.clock, msgspec.msgpack.encode(argument)
-        pauses = Backoff(self._doors.random, PAUSE_S, PAUSE_S_MAX)
+        clock, body = self._runtime.clock, msgspec.msgpack.encode(argument)
+        pauses = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX)
         end_s = clock.monotonic_s() + PATIENCE_S
         while True:
             try:
-                return msgspec.msgpack.decode(await self._doors.compute.run_io(self._ask, name, body), type=kind)
+                return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._ask, name, body), type=kind)
             except ElanusError as error:
                 if error.action not in PASSING or clock.monotonic_s() > end_s:
                     raise

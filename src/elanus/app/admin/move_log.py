@@ -40,7 +40,7 @@ from elanus.app.config.store_urls import open_log, open_meta, open_objects, same
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import Stored, advance_replay, create_or_replace, fetch, run, write_snapshot
 from elanus.meta.records import ID_BOUND, LOG, IdBound, LogRecord
 from elanus.meta.store import MetaStore
@@ -97,13 +97,13 @@ async def move_log(settings: Settings, environment: Mapping[str, str], target_ur
     """Move the log from `cluster.wal` to the URL. TransferError, StoreUrlError, …"""
     host, cluster = Host(settings), settings.cluster
     try:
-        objects = await open_objects(host.doors, cluster.store, environment)
+        objects = await open_objects(host.runtime, cluster.store, environment)
         source, target = (
-            LogPlace(url, open_log(host.doors, url, objects, environment)) for url in (cluster.wal, target_url)
+            LogPlace(url, open_log(host.runtime, url, objects, environment)) for url in (cluster.wal, target_url)
         )
-        meta = await open_meta(host.doors, cluster.meta, environment)
+        meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
-            return await move_channels(host.doors, meta, objects, (source, target), say)
+            return await move_channels(host.runtime, meta, objects, (source, target), say)
         finally:
             await meta.close()
     finally:
@@ -111,7 +111,7 @@ async def move_log(settings: Settings, environment: Mapping[str, str], target_ur
 
 
 async def move_channels(
-    doors: Doors, meta: MetaStore, objects: ObjectStore, places: tuple[LogPlace, LogPlace], say: Say
+    runtime: Runtime, meta: MetaStore, objects: ObjectStore, places: tuple[LogPlace, LogPlace], say: Say
 ) -> LogMoved:
     """Move the log from the first place to the second, as the module's head says."""
     source, target = places
@@ -121,11 +121,11 @@ async def move_channels(
     names = await channel_names(meta)
     if not names:
         raise TransferError("the cluster has no log yet: start it with the one that you want")
-    await _write_snapshot(doors, meta, objects)  # Definitions stay behind in the old log.
+    await _write_snapshot(runtime, meta, objects)  # Definitions stay behind in the old log.
     moving = _Moving(meta, source, target, names)
     await moving.agree()
     moved = [await moving.move(name, say) for name in names if moving.is_due(name)]
-    await _write_snapshot(doors, meta, objects)
+    await _write_snapshot(runtime, meta, objects)
     return LogMoved(len(moved), sum(one.records for one in moved), sum(one.bytes for one in moved))
 
 
@@ -248,9 +248,9 @@ async def _batches(
         yield batch
 
 
-async def _write_snapshot(doors: Doors, meta: MetaStore, objects: ObjectStore) -> None:
+async def _write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
     """What `elanus rebuild` would begin with has to know of the move."""
     stored = await fetch(meta, IdBound, ID_BOUND)
     number = 0 if stored is None else stored.record.value
     await run(meta, create_or_replace(stored, IdBound(value=number + 1)))
-    await write_snapshot(doors, meta, objects, number)
+    await write_snapshot(runtime, meta, objects, number)

@@ -53,13 +53,13 @@ async def _move(
     cluster, host = settings.cluster, Host(settings)
     lock = take_folder(folder)
     try:
-        objects = await open_objects(host.doors, cluster.store, environment)
-        log = open_log(host.doors, cluster.wal, objects, environment)
-        meta = await open_meta(host.doors, cluster.meta, environment)
+        objects = await open_objects(host.runtime, cluster.store, environment)
+        log = open_log(host.runtime, cluster.wal, objects, environment)
+        meta = await open_meta(host.runtime, cluster.meta, environment)
         shared = Stores(cluster.store, meta, objects, log, cluster.wal)
         local = await _local(host, folder, lock)
         try:
-            return await transfer(host.doors, *((local, shared) if up else (shared, local)), say)
+            return await transfer(host.runtime, *((local, shared) if up else (shared, local)), say)
         finally:
             await local.meta.close()
             await shared.meta.close()
@@ -69,10 +69,10 @@ async def _move(
 
 
 async def _local(host: Host, folder: str, lock: FolderLock) -> Stores:
-    doors = host.doors
-    meta = await open_sqlite(doors, f"{folder}/{META_NAME}")
-    objects = await open_posix(doors, f"{folder}/objects", partial(host.on_failure, "object store"))
-    return Stores(folder, meta, objects, FileLog(doors, f"{folder}/wal", guard=lock.check, events=host.events))
+    runtime = host.runtime
+    meta = await open_sqlite(runtime, f"{folder}/{META_NAME}")
+    objects = await open_posix(runtime, f"{folder}/objects", partial(host.on_failure, "object store"))
+    return Stores(folder, meta, objects, FileLog(runtime, f"{folder}/wal", guard=lock.check, events=host.events))
 
 
 async def _was_moved(settings: Settings, folder: str) -> bool:
@@ -80,7 +80,7 @@ async def _was_moved(settings: Settings, folder: str) -> bool:
     host = Host(settings)
     lock = FolderLock.acquire(folder)
     try:
-        meta = await open_sqlite(host.doors, f"{folder}/{META_NAME}")
+        meta = await open_sqlite(host.runtime, f"{folder}/{META_NAME}")
         moved = await fetch(meta, Promoted, PROMOTED)
         await meta.close()
         return moved is not None
@@ -109,4 +109,4 @@ async def _flush_shard(server: Standalone, vchannel: str) -> None:
             return
         if server.fault():
             raise TransferError(f"the store could not be flushed: {server.fault()}")
-        await server.doors.clock.sleep(POLL_S)
+        await server.runtime.clock.sleep(POLL_S)

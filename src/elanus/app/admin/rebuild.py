@@ -34,7 +34,7 @@ from elanus.app.config.settings import Settings
 from elanus.app.config.store_urls import open_log, open_meta, open_objects, same_log
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError, FencedError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import fetch
 from elanus.meta.records import (
     CLUSTER,
@@ -83,11 +83,11 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) 
     """Make `cluster.meta` again from `cluster.store`. TransferError; CorruptedError naming what is damaged."""
     host, cluster = Host(settings), settings.cluster
     try:
-        objects = await open_objects(host.doors, cluster.store, environment)
-        meta = await open_meta(host.doors, cluster.meta, environment)
+        objects = await open_objects(host.runtime, cluster.store, environment)
+        meta = await open_meta(host.runtime, cluster.meta, environment)
         try:
-            log = open_log(host.doors, cluster.wal, objects, environment)
-            return await rebuild_meta(host.doors, meta, objects, log, say, log_url=cluster.wal)
+            log = open_log(host.runtime, cluster.wal, objects, environment)
+            return await rebuild_meta(host.runtime, meta, objects, log, say, log_url=cluster.wal)
         finally:
             await meta.close()
     finally:
@@ -95,7 +95,7 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) 
 
 
 async def rebuild_meta(
-    doors: Doors, meta: MetaStore, objects: ObjectStore, log: SharedLog, say: Say, *, log_url: str = ""
+    runtime: Runtime, meta: MetaStore, objects: ObjectStore, log: SharedLog, say: Say, *, log_url: str = ""
 ) -> Rebuilt:
     """As the module's head says. `log_url` names the log, to be compared with what the snapshot says."""
     await _check_lost(meta)
@@ -111,10 +111,10 @@ async def rebuild_meta(
         await _read_log(log, pchannel, draft)
         say(f"{pchannel}: {draft.records} records read so far")
     draft.take_changes()
-    shards = await _place_shards(doors, objects, names, draft)
+    shards = await _place_shards(runtime, objects, names, draft)
     say(f"{shards} shards")
-    draft.raise_bounds(compose(doors.clock.now_ms()), names)
-    cluster_id = await _new_id(doors, objects, old.cluster_id)
+    draft.raise_bounds(compose(runtime.clock.now_ms()), names)
+    cluster_id = await _new_id(runtime, objects, old.cluster_id)
     await write_catalog(meta, objects, draft.values, cluster_id)
     return Rebuilt(cluster_id, name, shards, draft.records, tuple(draft.lost))
 
@@ -138,16 +138,16 @@ async def _newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]
     raise TransferError(damaged or "the object store holds no snapshot of a catalog: no cluster was ever defined there")
 
 
-async def _new_id(doors: Doors, objects: ObjectStore, old_id: str) -> str:
+async def _new_id(runtime: Runtime, objects: ObjectStore, old_id: str) -> str:
     """A new id for the cluster, or the one that an earlier attempt gave it. Its record here is gone afterwards."""
     try:
         kept = (await objects.get(paths.CLUSTER)).decode()
     except ObjectNotFoundError:
-        return doors.random.token()
+        return runtime.random.token()
     if kept != old_id:
         return kept
     await objects.delete(paths.CLUSTER)
-    return doors.random.token()
+    return runtime.random.token()
 
 
 # --- the logs -------------------------------------------------------------------------------------------------------
@@ -178,7 +178,7 @@ async def _confirmed() -> None:
 
 
 # --- the shards -----------------------------------------------------------------------------------------------------
-async def _place_shards(doors: Doors, objects: ObjectStore, names: Sequence[str], draft: Draft) -> int:
+async def _place_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: Draft) -> int:
     """A pointer for each shard; how many. CorruptedError."""
     there = set(names)
     candidates: dict[str, dict[int, list[str]]] = {}
@@ -201,7 +201,7 @@ async def _place_shards(doors: Doors, objects: ObjectStore, names: Sequence[str]
             draft.id_max = max([draft.id_max, *(entry.segment_id for entry in manifest.segments)])
             gone = draft.dropped_partitions.get(collection.collection_id, set())
             if not gone <= set(manifest.dropped_partitions):
-                manifest, file = await _write_without(doors, objects, manifest, gone, draft)
+                manifest, file = await _write_without(runtime, objects, manifest, gone, draft)
             draft.put(
                 ShardPointer(
                     vchannel=vchannel,
@@ -234,17 +234,17 @@ def newest_first(manifest: Manifest) -> tuple[int, int, Position, str]:
 
 
 async def _write_without(
-    doors: Doors, objects: ObjectStore, manifest: Manifest, partition_ids: set[int], draft: Draft
+    runtime: Runtime, objects: ObjectStore, manifest: Manifest, partition_ids: set[int], draft: Draft
 ) -> tuple[Manifest, FileRef]:
     """The next manifest, after the drop of these partitions: it was defined, and its own manifest may be missing."""
     channel = draft.get(Pchannel, owner_key(pchannel_of(manifest.vchannel)))
     assert channel is not None
-    token = paths.owner_of_term(channel.term).token(doors.random.token())
+    token = paths.owner_of_term(channel.term).token(runtime.random.token())
     manifest = msgspec.structs.replace(
         without_partitions(partition_ids)(manifest), version=manifest.version + 1, token=token
     )
     key = paths.manifest(manifest.collection_id, manifest.vchannel, manifest.version, token)
-    return manifest, await write_file(doors, objects, key, encode(manifest))
+    return manifest, await write_file(runtime, objects, key, encode(manifest))
 
 
 async def _read_manifest(objects: ObjectStore, name: str) -> tuple[Manifest, FileRef]:

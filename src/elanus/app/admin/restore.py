@@ -19,7 +19,7 @@ from elanus.app.admin.store_migration import Say
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import CollectionMoment, Moment
 from elanus.model.segment import FileRef
 from elanus.nodes.backup.restore_plan import Moving, Name, ids_of, renamed
@@ -59,7 +59,7 @@ class Wanted:
 
 
 async def restore(
-    doors: Doors, source: ObjectStore, server: Backups, backup: Backup, wanted: Wanted, say: Say
+    runtime: Runtime, source: ObjectStore, server: Backups, backup: Backup, wanted: Wanted, say: Say
 ) -> tuple[CollectionMoment, ...]:
     """Restore what is wanted; the collections as they are now. CorruptedError names a damaged file; then, as after any
     other error, nothing was restored."""
@@ -74,8 +74,8 @@ async def restore(
     )
     draft = await server.begin_restore(request)
     try:
-        upload = _Upload(doors, source, server, draft.restore_id, say)
-        moved = await Moving(doors, upload, draft, moment.timestamp).all(collections)
+        upload = _Upload(runtime, source, server, draft.restore_id, say)
+        moved = await Moving(runtime, upload, draft, moment.timestamp).all(collections)
         made = Moment(
             timestamp=moment.timestamp,
             databases=moment.databases,
@@ -93,8 +93,8 @@ async def restore(
 class _Upload:
     """Files of a backup on their way to a server; implements `adoption.Carrier`."""
 
-    def __init__(self, doors: Doors, source: ObjectStore, server: Backups, restore_id: int, say: Say) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, source: ObjectStore, server: Backups, restore_id: int, say: Say) -> None:
+        self._runtime = runtime
         self._source = source
         self._server = server
         self._restore_id = restore_id
@@ -102,11 +102,11 @@ class _Upload:
         self._sent_bytes = 0
 
     async def read(self, file: FileRef) -> bytes:
-        return await read_verified(self._doors, self._source, file)
+        return await read_verified(self._runtime, self._source, file)
 
     async def write(self, key: str, data: Content) -> FileRef:
         whole = b"".join(buffers(data))
-        file = FileRef(key, len(whole), await self._doors.compute.run_io(checksum, whole))
+        file = FileRef(key, len(whole), await self._runtime.compute.run_io(checksum, whole))
         pieces = [whole[at : at + PIECE_BYTES_MAX] for at in range(0, len(whole), PIECE_BYTES_MAX)]
         parts = [await self._part(piece) for piece in pieces[:-1]]
         return await self._file(file, parts, pieces[-1])
@@ -118,7 +118,7 @@ class _Upload:
             if data:
                 parts.append(await self._part(data))
             data = await self._source.get_range(file.key, offset, PIECE_BYTES_MAX)
-            state = await self._doors.compute.run_io(crc32, data, state)
+            state = await self._runtime.compute.run_io(crc32, data, state)
         if state != file.checksum:
             raise CorruptedError(f"{file.key} of the backup is damaged")
         return await self._file(msgspec.structs.replace(file, key=key), parts, data)

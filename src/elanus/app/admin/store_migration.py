@@ -25,7 +25,7 @@ import msgspec
 
 from elanus.base.crc32 import crc32
 from elanus.base.errors import Action, CorruptedError, ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import ChannelRecords, assign, fetch, fetch_all, fetch_channel, owns, run
 from elanus.meta.records import (
     CLUSTER,
@@ -109,7 +109,7 @@ class TransferReport:
     bytes: int
 
 
-async def transfer(doors: Doors, source: Stores, target: Stores, say: Say) -> TransferReport:
+async def transfer(runtime: Runtime, source: Stores, target: Stores, say: Say) -> TransferReport:
     """Move the source to the target as the module's head says. TransferError; CorruptedError naming a file."""
     cluster = await fetch(source.meta, Cluster, CLUSTER)
     if cluster is None:
@@ -117,10 +117,10 @@ async def transfer(doors: Doors, source: Stores, target: Stores, say: Say) -> Tr
     await check_stopped(source.meta, source.name)
     covered = await covered_positions(source.meta)
     terms = {name: await _take_over(source, name, covered) for name in await channel_names(source.meta)}
-    mark = await _begin(doors, source, target, cluster.record.cluster_id, list(terms))
-    files = await _named_files(doors, source)
+    mark = await _begin(runtime, source, target, cluster.record.cluster_id, list(terms))
+    files = await _named_files(runtime, source)
     say(f"{len(files)} files, {sum(file.size_bytes for file in files)} bytes")
-    copied = await _copy_all(doors, source, target, files, say)
+    copied = await _copy_all(runtime, source, target, files, say)
     for name, term in terms.items():
         await target.log.open(name, term + TERMS_AHEAD, ORIGIN, _confirmed)
     await _close_source(source, target.name, mark.cluster_id)
@@ -198,14 +198,14 @@ async def _take_over(source: Stores, name: str, covered: Mapping[str, Position])
     return term
 
 
-async def _named_files(doors: Doors, source: Stores) -> list[FileRef]:
+async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
     """Every file that a committed manifest, or the one before it, names; manifests themselves included."""
     found: dict[str, FileRef] = {}
     for stored in await fetch_all(source.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):
             if file is None:
                 continue
-            manifest = decode(Manifest, await read_verified(doors, source.objects, file), file.key)
+            manifest = decode(Manifest, await read_verified(runtime, source.objects, file), file.key)
             found.update((one.key, one) for one in (file, *manifest.files))
     return [found[key] for key in sorted(found)]
 
@@ -217,7 +217,9 @@ async def _close_source(source: Stores, target: str, cluster_id: str) -> None:
 
 
 # --- the target -----------------------------------------------------------------------------------------------------
-async def _begin(doors: Doors, source: Stores, target: Stores, source_id: str, channels: Sequence[str]) -> TransferMark:
+async def _begin(
+    runtime: Runtime, source: Stores, target: Stores, source_id: str, channels: Sequence[str]
+) -> TransferMark:
     """The mark of this transfer, new or found. TransferError when the target holds anything else."""
     try:
         mark = msgspec.json.decode(await target.objects.get(paths.TRANSFER), type=TransferMark)
@@ -226,7 +228,7 @@ async def _begin(doors: Doors, source: Stores, target: Stores, source_id: str, c
             raise TransferError(f"{target.name} is not empty") from None
         if isinstance(target.log, SharedLog):
             await check_free(target.log, target.log_url, channels)
-        mark = TransferMark(source_id, doors.random.token())
+        mark = TransferMark(source_id, runtime.random.token())
         await target.objects.put(paths.TRANSFER, msgspec.json.encode(mark))
     if mark.source_id != source_id:
         raise TransferError(f"{target.name} holds an unfinished transfer of another store than {source.name}")
@@ -235,27 +237,27 @@ async def _begin(doors: Doors, source: Stores, target: Stores, source_id: str, c
     return mark
 
 
-async def _copy_all(doors: Doors, source: Stores, target: Stores, files: Sequence[FileRef], say: Say) -> int:
+async def _copy_all(runtime: Runtime, source: Stores, target: Stores, files: Sequence[FileRef], say: Say) -> int:
     """Copy what is not there; how many files that were."""
     copied = 0
     for start in range(0, len(files), FILES_AT_ONCE):
         some = files[start : start + FILES_AT_ONCE]
-        copied += sum(await asyncio.gather(*(_copy(doors, source.objects, target.objects, file) for file in some)))
+        copied += sum(await asyncio.gather(*(_copy(runtime, source.objects, target.objects, file) for file in some)))
         say(f"{min(len(files), start + FILES_AT_ONCE)} of {len(files)} files")
     return copied
 
 
-async def _copy(doors: Doors, source: ObjectStore, target: ObjectStore, file: FileRef) -> bool:
+async def _copy(runtime: Runtime, source: ObjectStore, target: ObjectStore, file: FileRef) -> bool:
     """Whether the file was copied; on return it is there and whole. CorruptedError."""
-    if await is_whole(doors, target, file):
+    if await is_whole(runtime, target, file):
         return False
-    await target.put(file.key, await map_verified(doors, source, file))
-    if not await is_whole(doors, target, file):
+    await target.put(file.key, await map_verified(runtime, source, file))
+    if not await is_whole(runtime, target, file):
         raise CorruptedError(f"{file.key} does not read back as it was written")
     return True
 
 
-async def is_whole(doors: Doors, store: ObjectStore, file: FileRef) -> bool:
+async def is_whole(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
     """Whether the object is there with the length and checksum that the manifest says."""
     info = await store.stat(file.key)
     if info is None or info.size_bytes != file.size_bytes:
@@ -263,7 +265,7 @@ async def is_whole(doors: Doors, store: ObjectStore, file: FileRef) -> bool:
     state = 0
     for offset in range(0, file.size_bytes, READ_BYTES):
         piece = await store.get_range(file.key, offset, READ_BYTES)
-        state = await doors.compute.run_io(crc32, piece, state)
+        state = await runtime.compute.run_io(crc32, piece, state)
     return state == file.checksum
 
 

@@ -19,7 +19,7 @@ from elanus.app.server.data_directory import META_NAME
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.posix import PosixObjectStore, open_posix
 from elanus.objects.store import ObjectStore
 
@@ -31,11 +31,11 @@ def make_backup(given: argparse.Namespace) -> None:
     if "://" not in given.server and not os.path.exists(f"{given.server}/{META_NAME}"):
         raise BackupError(f"{given.server} holds no store")
 
-    async def run(doors: Doors) -> str:
-        target = await _open(doors, given.place, writes=True)
-        server = ServedBackups(doors, given.server, given.token)
+    async def run(runtime: Runtime) -> str:
+        target = await _open(runtime, given.place, writes=True)
+        server = ServedBackups(runtime, given.server, given.token)
         try:
-            made = await back_up(doors, server, target, _say)
+            made = await back_up(runtime, server, target, _say)
         finally:
             server.close()
         gone = 0 if given.keep is None else await keep_newest(target, given.keep)
@@ -51,12 +51,12 @@ def make_backup(given: argparse.Namespace) -> None:
 def list_backups(given: argparse.Namespace) -> None:
     """`elanus backups`."""
 
-    async def run(doors: Doors) -> list[str]:
-        source = await _open(doors, given.place, writes=False)
+    async def run(runtime: Runtime) -> list[str]:
+        source = await _open(runtime, given.place, writes=False)
         damaged: list[str] = []
         for backup in await backups_in(source):
             sys.stdout.write(_line(backup))
-            damaged += await verify(doors, source, backup) if given.verify else []
+            damaged += await verify(runtime, source, backup) if given.verify else []
         return sorted(set(damaged))
 
     damaged = _run(run)
@@ -75,12 +75,12 @@ def _line(backup: Backup) -> str:
 def restore_backup(given: argparse.Namespace) -> None:
     """`elanus restore`."""
 
-    async def run(doors: Doors) -> str:
-        source = await _open(doors, given.place, writes=False)
+    async def run(runtime: Runtime) -> str:
+        source = await _open(runtime, given.place, writes=False)
         backup = await backup_in(source, given.backup)
-        server = ServedBackups(doors, given.server, given.token)
+        server = ServedBackups(runtime, given.server, given.token)
         try:
-            made = await restore(doors, source, server, backup, Wanted(dict(given.names), given.access), _say)
+            made = await restore(runtime, source, server, backup, Wanted(dict(given.names), given.access), _say)
         finally:
             server.close()
         names = ", ".join(sorted(f"{one.database}/{one.collection.name}" for one in made))
@@ -89,24 +89,24 @@ def restore_backup(given: argparse.Namespace) -> None:
     sys.stdout.write(_run(run))
 
 
-def _run(steps: Callable[[Doors], Awaitable[T]]) -> T:
+def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
     async def run() -> T:
         host = Host(Settings())
         try:
-            return await steps(host.doors)
+            return await steps(host.runtime)
         finally:
             await host.close()
 
     return asyncio.run(run())
 
 
-async def _open(doors: Doors, place: str, *, writes: bool) -> ObjectStore:
+async def _open(runtime: Runtime, place: str, *, writes: bool) -> ObjectStore:
     """The object store of a place. One that is only read need not be writable."""
     parts = urlsplit(place)
     if "://" in place and parts.scheme != "file":
-        return await open_place(doors, os.environ, place, writes=writes)
+        return await open_place(runtime, os.environ, place, writes=writes)
     folder = os.path.abspath(parts.path if parts.scheme == "file" else place)  # noqa: ASYNC240 - nobody is served
-    return await open_posix(doors, folder) if writes else PosixObjectStore(doors, folder)
+    return await open_posix(runtime, folder) if writes else PosixObjectStore(runtime, folder)
 
 
 def _say(text: str) -> None:

@@ -19,7 +19,7 @@ from typing import Any, Final
 from elanus.app.config.object_store_urls import remote_location
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 from elanus.objects.multipart import PART_BYTES, PARTS_AT_ONCE
 from elanus.objects.remote import Location, connect_library
 
@@ -129,8 +129,8 @@ async def _location(url: str) -> Location:
     def fail(name: str, error: BaseException) -> None:
         raise error
 
-    doors = real_doors(fail, cores=1)
+    runtime = real_runtime(fail, cores=1)
     try:
-        return await remote_location(doors, url, os.environ)
+        return await remote_location(runtime, url, os.environ)
     finally:
-        doors.close()
+        runtime.close()

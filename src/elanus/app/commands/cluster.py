@@ -18,7 +18,7 @@ from elanus.app.distributed.run import run_role
 from elanus.app.prefork.launch import process_count
 from elanus.app.server.access import lets_everybody_in
 from elanus.app.server.serve import warn_of_open_port
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.system import real_runtime
 
 TOLD_EACH = ("--meta", "--store", "--port", "--processes")
 """Options of `up` of which the supervisor tells each process its own value. The others are passed on as they were
@@ -61,11 +61,11 @@ async def _check_ways(cluster: ClusterSettings, store: str) -> None:
     """Refuse before anything starts what every process would refuse: certificates, and a store whose URL, options or
     library are not right. Nobody is asked yet. SettingsError, StoreUrlError, StoreRefusesError."""
     tls_of(cluster)
-    doors = real_doors(lambda name, error: None)
+    runtime = real_runtime(lambda name, error: None)
     try:
-        await open_place(doors, os.environ, store, writes=False)
+        await open_place(runtime, os.environ, store, writes=False)
     finally:
-        doors.close()
+        runtime.close()
 
 
 def _sockets(cluster: ClusterSettings, folder: Path) -> Path | None:

@@ -12,7 +12,7 @@ import msgspec
 from elanus.app.config.store_urls import etcd_options, is_etcd
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_maintenance import EtcdStatus, EtcdUpkeep, unsafe
 
@@ -32,17 +32,17 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def ask_members(
-    doors: Doors, url: str, environment: Mapping[str, str], quota_bytes: int, within_s: float
+    runtime: Runtime, url: str, environment: Mapping[str, str], quota_bytes: int, within_s: float
 ) -> list[MemberReport]:
     """Every member that the URL names, all asked at once; none for another store. `quota_bytes`: of one that does not
     tell its own."""
     if not is_etcd(url):
         return []
-    options = await etcd_options(doors, url, environment)
+    options = await etcd_options(runtime, url, environment)
 
     async def ask(address: str) -> MemberReport:
         try:
-            status = await doors.tasks.timeout(within_s, _status(doors, options, address))
+            status = await runtime.tasks.timeout(within_s, _status(runtime, options, address))
         except (ElanusError, TimeoutError):
             return MemberReport(address=address)
         return report(address, status, quota_bytes)
@@ -50,8 +50,8 @@ async def ask_members(
     return list(await asyncio.gather(*(ask(address) for address in options.endpoints)))
 
 
-async def _status(doors: Doors, options: Options, address: str) -> EtcdStatus:
-    async with EtcdUpkeep(doors, msgspec.structs.replace(options, endpoints=(address,))) as upkeep:
+async def _status(runtime: Runtime, options: Options, address: str) -> EtcdStatus:
+    async with EtcdUpkeep(runtime, msgspec.structs.replace(options, endpoints=(address,))) as upkeep:
         return await upkeep.status()
 
 

@@ -20,8 +20,8 @@ from elanus.app.distributed.process import link_of
 from elanus.app.server import certificate_expiry
 from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import real_runtime
 from elanus.link.transport import StreamTransport
 from elanus.meta.catalog import fetch, fetch_all
 from elanus.meta.records import (
@@ -90,32 +90,32 @@ class ClusterReport(msgspec.Struct, kw_only=True):
 
 async def read(settings: Settings) -> ClusterReport:
     """The report. UnavailableError when the meta store cannot be reached; CorruptedError when no cluster is there."""
-    doors = real_doors(lambda name, error: None)
+    runtime = real_runtime(lambda name, error: None)
     try:
-        meta = await open_meta(doors, settings.cluster.meta, os.environ)
+        meta = await open_meta(runtime, settings.cluster.meta, os.environ)
         try:
             cluster = await fetch(meta, Cluster, CLUSTER)
             if cluster is None:
                 raise CorruptedError(f"no cluster has ever been started on {settings.cluster.meta}")
             link = link_of(settings.cluster, cluster.record.cluster_id)
-            transport = StreamTransport(link, doors, report=lambda error: None, observe=lambda *call: None)
-            report = await _Asker(doors, meta, transport).report(cluster.record.cluster_id)
+            transport = StreamTransport(link, runtime, report=lambda error: None, observe=lambda *call: None)
+            report = await _Asker(runtime, meta, transport).report(cluster.record.cluster_id)
             chosen = settings.cluster
-            report.warnings = warnings(report.nodes, doors.clock.now_ms())
-            report.etcd = await ask_members(doors, chosen.meta, os.environ, chosen.meta_quota_bytes, ASK_S_MAX)
+            report.warnings = warnings(report.nodes, runtime.clock.now_ms())
+            report.etcd = await ask_members(runtime, chosen.meta, os.environ, chosen.meta_quota_bytes, ASK_S_MAX)
             return report
         finally:
             await meta.close()
     finally:
-        await doors.stop_tasks()
-        doors.close()
+        await runtime.stop_tasks()
+        runtime.close()
 
 
 class _Asker:
     """Asks everybody at once, and waits for nobody longer than `ASK_S_MAX`."""
 
-    def __init__(self, doors: Doors, meta: MetaStore, transport: Transport) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, meta: MetaStore, transport: Transport) -> None:
+        self._runtime = runtime
         self._meta = meta
         self._transport = transport
 
@@ -177,7 +177,7 @@ class _Asker:
     async def _ask(self, call: Any) -> Any:
         """The answer, or None."""
         try:
-            return await self._doors.tasks.timeout(ASK_S_MAX, call)
+            return await self._runtime.tasks.timeout(ASK_S_MAX, call)
         except (ElanusError, TimeoutError):
             return None
 

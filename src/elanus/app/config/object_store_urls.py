@@ -15,7 +15,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from elanus.app.config import aws
 from elanus.base.errors import Action, ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects import paths
 from elanus.objects.conditional_put_check import probe
 from elanus.objects.posix import PosixObjectStore, open_posix
@@ -35,28 +35,28 @@ class StoreUrlError(ElanusError):
     action = Action.FIX_REQUEST
 
 
-async def open_objects(doors: Doors, url: str, environment: Mapping[str, str]) -> ObjectStore:
+async def open_objects(runtime: Runtime, url: str, environment: Mapping[str, str]) -> ObjectStore:
     """The object store behind a URL, probed. StoreUrlError, StorageError, UnsafeStoreError."""
     parts = split_url(url)
     store: ObjectStore
     if parts.scheme == "file":
-        store = await open_posix(doors, path_of(parts), shared=True)
+        store = await open_posix(runtime, path_of(parts), shared=True)
     elif parts.scheme in ("s3", *_ENDPOINTS):
-        store = await open_remote(doors, await remote_location(doors, url, environment))
+        store = await open_remote(runtime, await remote_location(runtime, url, environment))
     else:
         raise StoreUrlError(f"{url}: an object store is s3://, az://, gs:// or file://")
-    await probe(store, paths.probe(doors.random.token()))
+    await probe(store, paths.probe(runtime.random.token()))
     return store
 
 
-async def open_place(doors: Doors, environment: Mapping[str, str], url: str, *, writes: bool) -> ObjectStore:
+async def open_place(runtime: Runtime, environment: Mapping[str, str], url: str, *, writes: bool) -> ObjectStore:
     """The same for a place that others use, too. One that is only read is not probed, and need not be writable."""
     if writes:
-        return await open_objects(doors, url, environment)
+        return await open_objects(runtime, url, environment)
     parts = split_url(url)
     if parts.scheme == "file":
-        return PosixObjectStore(doors, path_of(parts))
-    return await open_remote(doors, await remote_location(doors, url, environment))
+        return PosixObjectStore(runtime, path_of(parts))
+    return await open_remote(runtime, await remote_location(runtime, url, environment))
 
 
 def parse_places(text: str) -> tuple[str, ...]:
@@ -81,14 +81,14 @@ def same_log(one: str, other: str) -> bool:
     return name(one) == name(other)
 
 
-async def remote_location(doors: Doors, url: str, environment: Mapping[str, str]) -> Location:
+async def remote_location(runtime: Runtime, url: str, environment: Mapping[str, str]) -> Location:
     """What is behind a URL of a remote object store, and how it is reached. StoreUrlError, SettingsError."""
     parts = split_url(url)
     if not parts.netloc:
         raise StoreUrlError(f"{parts.geturl()}: {parts.scheme}://BUCKET/PREFIX")
     options: dict[str, Any] = {}
     if parts.scheme == "s3":
-        files = [await _text(doors, path) for path in aws.profile_files(environment)]
+        files = [await _text(runtime, path) for path in aws.profile_files(environment)]
         options |= aws.s3_options(environment, *files)
         endpoint = options.get("endpoint", "")
     else:
@@ -98,11 +98,11 @@ async def remote_location(doors: Doors, url: str, environment: Mapping[str, str]
     return Location(scheme=parts.scheme, bucket=parts.netloc, prefix=parts.path.strip("/"), options=options)
 
 
-async def _text(doors: Doors, path: str) -> str:
+async def _text(runtime: Runtime, path: str) -> str:
     """What a file says; nothing where there is none."""
-    if not await doors.compute.run_io(doors.files.exists, path):
+    if not await runtime.compute.run_io(runtime.files.exists, path):
         return ""
-    return (await doors.compute.run_io(doors.files.read, path)).decode(errors="replace")
+    return (await runtime.compute.run_io(runtime.files.read, path)).decode(errors="replace")
 
 
 def split_url(url: str) -> SplitResult:

@@ -23,7 +23,7 @@ from elanus.app.config.object_store_urls import open_objects as open_objects  # 
 from elanus.app.config.object_store_urls import remote_location as remote_location
 from elanus.app.config.object_store_urls import same_log as same_log
 from elanus.base.errors import StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.etcd import open_etcd
 from elanus.meta.etcd_client import Options
 from elanus.meta.sqlite import open_sqlite
@@ -39,42 +39,44 @@ from elanus.wal.mq.pulsar_settings import PULSAR_SCHEMES, PulsarLocation, client
 from elanus.wal.object_store.log import ObjectLog
 
 
-async def open_meta(doors: Doors, url: str, environment: Mapping[str, str]) -> MetaStore:
+async def open_meta(runtime: Runtime, url: str, environment: Mapping[str, str]) -> MetaStore:
     """The meta store behind a URL. StoreUrlError, StoreRefusesError, UnavailableError, InUseError, StorageError."""
     parts = split_url(url)
     if is_etcd(url):
-        return await _open_etcd(doors, await etcd_options(doors, url, environment))
+        return await _open_etcd(runtime, await etcd_options(runtime, url, environment))
     if parts.scheme == "sqlite":
-        return await open_sqlite(doors, path_of(parts))
+        return await open_sqlite(runtime, path_of(parts))
     raise StoreUrlError(f"{url}: a meta store is etcd://, etcds:// or sqlite://")
 
 
-async def _open_etcd(doors: Doors, options: Options) -> MetaStore:
+async def _open_etcd(runtime: Runtime, options: Options) -> MetaStore:
     """An etcd that takes us as we are."""
     try:
-        return await open_etcd(doors, options)
+        return await open_etcd(runtime, options)
     except StorageError as refusal:
         raise StoreRefusesError(refusal.message) from None
 
 
-def open_log(doors: Doors, url: str, objects: ObjectStore, environment: Mapping[str, str] = os.environ) -> SharedLog:
+def open_log(
+    runtime: Runtime, url: str, objects: ObjectStore, environment: Mapping[str, str] = os.environ
+) -> SharedLog:
     """The log behind a URL, on an object store that was probed. StoreUrlError, StoreRefusesError. A broker is not asked
     before the first pchannel is opened."""
     parts = split_url(url)
     if parts.scheme == "store":
-        return ObjectLog(doors, objects)
+        return ObjectLog(runtime, objects)
     if parts.scheme == "kafka":
-        return BrokerLog(doors, KafkaBroker(doors, kafka_location(url, environment)))
+        return BrokerLog(runtime, KafkaBroker(runtime, kafka_location(url, environment)))
     if parts.scheme in PULSAR_SCHEMES:
-        return BrokerLog(doors, PulsarBroker(doors, _pulsar_location(doors, parts, environment)))
+        return BrokerLog(runtime, PulsarBroker(runtime, _pulsar_location(runtime, parts, environment)))
     raise StoreUrlError(f"{url}: a log is store://, kafka:// or pulsar://")
 
 
-def _pulsar_location(doors: Doors, url: SplitResult, environment: Mapping[str, str]) -> PulsarLocation:
+def _pulsar_location(runtime: Runtime, url: SplitResult, environment: Mapping[str, str]) -> PulsarLocation:
     """Where the topics behind a URL are, and how they are reached. StoreUrlError."""
     file = environment.get("PULSAR_CLIENT_CONF", "")
     try:
-        text = doors.files.read(file).decode() if file else ""
+        text = runtime.files.read(file).decode() if file else ""
         return pulsar_location(url, client_properties(environment, text))
     except FileNotFoundError:
         raise StoreUrlError(f"PULSAR_CLIENT_CONF={file}: there is no such file") from None
@@ -100,7 +102,7 @@ def is_etcd(url: str) -> bool:
     return split_url(url).scheme in ("etcd", "etcds")
 
 
-async def etcd_options(doors: Doors, url: str, environment: Mapping[str, str]) -> Options:
+async def etcd_options(runtime: Runtime, url: str, environment: Mapping[str, str]) -> Options:
     """How the etcd behind a URL is reached. StoreUrlError."""
     parts = split_url(url)
     credentials, _, hosts = parts.netloc.rpartition("@")
@@ -112,7 +114,7 @@ async def etcd_options(doors: Doors, url: str, environment: Mapping[str, str]) -
 
     async def pem(name: str) -> bytes | None:
         path = environment.get(name, "")
-        return await doors.compute.run_io(doors.files.read, path) if path else None
+        return await runtime.compute.run_io(runtime.files.read, path) if path else None
 
     return Options(
         endpoints=endpoints,

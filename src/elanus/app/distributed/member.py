@@ -39,7 +39,7 @@ class ClusterProcess:
     """See the module's head. Exactly one of the roles is there."""
 
     def __init__(self, roles: Roles, transport: Transport, role_name: str) -> None:
-        footing = roles.footing
+        context = roles.context
         self.role_name = role_name
         self.node_id = 0
         self.address = ""
@@ -48,9 +48,9 @@ class ClusterProcess:
         self.query: QueryNode | None = None
         self.data: DataNode | None = None
         self.coordinator: CoordinatorRole | None = None
-        self.membership = Membership(footing.doors, footing.meta, transport)
+        self.membership = Membership(context.runtime, context.meta, transport)
         self._roles = roles
-        self._footing = footing
+        self._context = context
         self._transport = transport
         self._registration: Registration | None = None
 
@@ -62,13 +62,13 @@ class ClusterProcess:
         await process.membership.start()
         if role_name == "proxy":
             process._agree_on_access()
-            roles.footing.doors.tasks.spawn(process._stay_agreed(), name="agreement on access")
-        process.node_id = await draw_node_id(process._footing.doors, process._footing.meta)
+            roles.context.runtime.tasks.spawn(process._stay_agreed(), name="agreement on access")
+        process.node_id = await draw_node_id(process._context.runtime, process._context.meta)
         process.address = await transport.serve(process._offered())
         await process._announce()
-        if process.proxy is not None and process._footing.settings.access.enabled:
+        if process.proxy is not None and process._context.settings.access.enabled:
             rights = process.proxy.access.ask_for_ever(process.node_id)
-            process._footing.doors.tasks.spawn(rights, name="hearing of rights")
+            process._context.runtime.tasks.spawn(rights, name="hearing of rights")
         return process
 
     async def _stay_agreed(self) -> None:
@@ -84,7 +84,7 @@ class ClusterProcess:
     def _agree_on_access(self) -> None:
         """SettingsError for a proxy that lets in whom the cluster would not, or the other way round. While coordinators
         differ, either setting will do, so that it can be changed process by process."""
-        own = self._footing.settings.access.enabled
+        own = self._context.settings.access.enabled
         records = self.membership.peers.records.values()
         known = {one.controls_access for one in records if one.role == "coordinator"}
         if known and own not in known:
@@ -94,7 +94,7 @@ class ClusterProcess:
             )
 
     def _active(self, patience_s: float) -> Coordinator:
-        return active_coordinator(self._footing.doors.clock, self._footing.meta, self._transport, patience_s)
+        return active_coordinator(self._context.runtime.clock, self._context.meta, self._transport, patience_s)
 
     def _offered(self) -> dict[type, object]:
         peers = self.membership.peers
@@ -112,39 +112,39 @@ class ClusterProcess:
             case "data":
                 self.data = self._roles.data()
                 return {Data: self.data}
-        cluster = self._footing.settings.cluster
+        cluster = self._context.settings.cluster
         patience_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
         self.proxy = self._roles.proxy(self._active(patience_s), peers.streaming, patience_s)
         return {ProxyCache: self.proxy}
 
     async def _announce(self) -> None:
-        doors, lease_s = self._footing.doors, self._footing.settings.cluster.lease_s
+        runtime, lease_s = self._context.runtime, self._context.settings.cluster.lease_s
         record = NodeRecord(
             role=self.role_name,
             node_id=self.node_id,
             address=self.address,
             capacity=self._room(),
-            controls_access=self._footing.settings.access.enabled,
-            labels=dict(pair.split("=") for pair in self._footing.settings.cluster.labels.split(",") if pair),
+            controls_access=self._context.settings.access.enabled,
+            labels=dict(pair.split("=") for pair in self._context.settings.cluster.labels.split(",") if pair),
         )
-        self._registration = Registration(doors, self._footing.meta, record, lease_s)
+        self._registration = Registration(runtime, self._context.meta, record, lease_s)
         await self._registration.start()
         if self.coordinator is not None:
-            candidate = Candidate(self._roles.surroundings(self.node_id), self.address, lease_s)
-            doors.tasks.spawn(stand_for_ever(candidate, self.coordinator, self._roles.lead_ended), name="candidacy")
+            candidate = Candidate(self._roles.coordinator_context(self.node_id), self.address, lease_s)
+            runtime.tasks.spawn(stand_for_ever(candidate, self.coordinator, self._roles.lead_ended), name="candidacy")
 
     def _room(self) -> int:
         """Bytes of segments that a query node has memory and cache for; 0 of other roles, and where nobody knows."""
         if self.query is None:
             return 0
-        objects, segment = self._footing.objects, self._footing.settings.segment
+        objects, segment = self._context.objects, self._context.settings.segment
         cached = objects.lent_bytes_max if isinstance(objects, Lender) else 0
         return min((one for one in (cached, machine_memory_bytes(), segment.loaded_bytes_max) if one), default=0)
 
     # --- the end ----------------------------------------------------------------------------------------------------
     async def drain(self, patience_s: float) -> bool:
         """Say that this node wants to leave and wait until it holds nothing; whether that came to be in time."""
-        clock = self._footing.doors.clock
+        clock = self._context.runtime.clock
         if self._registration is not None:
             await self._registration.drain()
         end_s = clock.monotonic_s() + patience_s
@@ -172,4 +172,4 @@ class ClusterProcess:
         try:
             await self._transport.close()
         except ElanusError as error:
-            self._footing.events.warning("transport.close_failed", error=error.message)
+            self._context.events.warning("transport.close_failed", error=error.message)

@@ -24,7 +24,7 @@ from elanus.app.server.cluster_id import settle_cluster_id, settle_log
 from elanus.app.server.listener import ClientServer, client_server, listen
 from elanus.app.server.metrics import cpu_seconds, merged, resident_bytes
 from elanus.app.server.process import Host
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.process.malloc_tuning import memory_share
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.link.transport import Link, StreamTransport, Tls
@@ -51,7 +51,7 @@ class Node:
         self._seat = seat
         self._host = Host(settings)
         self._host.fault = self.fault
-        self._started_s = self._host.doors.clock.monotonic_s()
+        self._started_s = self._host.runtime.clock.monotonic_s()
         self._leaving = False
         self._wire: ClientServer | None = None
 
@@ -76,17 +76,17 @@ class Node:
         if cluster.cache:
             use_cache(cluster.cache)
         host.prepare_libraries()
-        self._meta: MetaStore = await open_meta(host.doors, cluster.meta, os.environ)
+        self._meta: MetaStore = await open_meta(host.runtime, cluster.meta, os.environ)
         if is_etcd(cluster.meta):
             await self._look_at_etcd()
-        objects = await open_objects(host.doors, cluster.store, os.environ)
-        cluster_id = await settle_cluster_id(host.doors, self._meta, objects, meta_name=cluster.meta)
+        objects = await open_objects(host.runtime, cluster.store, os.environ)
+        cluster_id = await settle_cluster_id(host.runtime, self._meta, objects, meta_name=cluster.meta)
         await settle_log(self._meta, cluster.wal)
-        footing = Footing(
-            host.doors,
+        context = ProcessContext(
+            host.runtime,
             self._meta,
             await self._cached(objects),
-            open_log(host.doors, cluster.wal, objects),
+            open_log(host.runtime, cluster.wal, objects),
             host.events,
             settings,
             lambda: NO_LIMIT,
@@ -97,15 +97,15 @@ class Node:
         )
         transport = StreamTransport(
             link_of(cluster, cluster_id, settings.server.stop_grace_s),
-            host.doors,
+            host.runtime,
             report=host.on_unexpected,
             observe=host.metrics.observe,
         )
         if cluster.tls_certificate:
-            ends_at_ms = ends_ms(host.doors.files.read(absolute(cluster.tls_certificate)))
+            ends_at_ms = ends_ms(host.runtime.files.read(absolute(cluster.tls_certificate)))
             host.certificate_ends("cluster.tls_certificate", ends_at_ms)
         transport.offer(Process, self)
-        self.process = await ClusterProcess.start(Roles(footing), transport, self.role_name)
+        self.process = await ClusterProcess.start(Roles(context), transport, self.role_name)
         self.address = self.process.address.partition("#")[0]
         if self.process.proxy is not None:
             self.process.proxy.offer_files(objects)
@@ -115,8 +115,8 @@ class Node:
         """Tell of one that can lose what it has acknowledged. It is its owner's: with several members, or none of whose
         machines ever fails, it may do."""
         host = self._host
-        options = await etcd_options(host.doors, self._settings.cluster.meta, os.environ)
-        async with EtcdUpkeep(host.doors, options) as upkeep:
+        options = await etcd_options(host.runtime, self._settings.cluster.meta, os.environ)
+        async with EtcdUpkeep(host.runtime, options) as upkeep:
             if told := unsafe((await upkeep.status()).version):
                 host.events.warning("etcd.unsafe", note=told)
 
@@ -126,7 +126,7 @@ class Node:
         if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
             return objects
         limits = CacheLimits(disk_bytes_max=cluster.cache_bytes_max)
-        return await open_cache(self._host.doors, objects, f"{absolute(cluster.cache)}/objects", limits)
+        return await open_cache(self._host.runtime, objects, f"{absolute(cluster.cache)}/objects", limits)
 
     async def _listen(self) -> None:
         server, host = self._settings.server, self._host
@@ -136,14 +136,14 @@ class Node:
             await control_access(self._wire, self.process.proxy, self.process.node_id, host, self._settings)
         self.address = await listen(self._wire, server, shares_port=self._seat is not None)
         if self._seat is not None:
-            Loop(host.doors, "metrics for other processes", partial(self._tell, self._seat), Pace(TELL_S)).start(
+            Loop(host.runtime, "metrics for other processes", partial(self._tell, self._seat), Pace(TELL_S)).start(
                 at_once=True
             )
 
     async def _keep_history(self) -> None:
         host, cluster = self._host, self._settings.cluster
-        async with EtcdUpkeep(host.doors, await etcd_options(host.doors, cluster.meta, os.environ)) as upkeep:
-            await keep_history(host.doors, host.events, upkeep, cluster.meta_history_s)
+        async with EtcdUpkeep(host.runtime, await etcd_options(host.runtime, cluster.meta, os.environ)) as upkeep:
+            await keep_history(host.runtime, host.events, upkeep, cluster.meta_history_s)
 
     # --- while it runs ----------------------------------------------------------------------------------------------
     def fault(self) -> str:
@@ -155,10 +155,10 @@ class Node:
         own = self._host.metrics.render()
         if self._seat is None:
             return own
-        return merged(own, self._seat.others(self._host.doors.clock.monotonic_s()))
+        return merged(own, self._seat.others(self._host.runtime.clock.monotonic_s()))
 
     async def _tell(self, seat: Seat) -> None:
-        seat.write(self._host.metrics.render(), self._host.doors.clock.monotonic_s())
+        seat.write(self._host.metrics.render(), self._host.runtime.clock.monotonic_s())
 
     def warnings(self) -> tuple[str, ...]:
         """What its operator should see to, though it can serve."""
@@ -173,7 +173,7 @@ class Node:
             role=self.role_name,
             version=elanus.__version__,
             process_id=os.getpid(),
-            up_s=self._host.doors.clock.monotonic_s() - self._started_s,
+            up_s=self._host.runtime.clock.monotonic_s() - self._started_s,
             resident_bytes=int(resident_bytes()),
             cpu_s=cpu_seconds(),
             client_address=self.address if self._wire is not None else "",
@@ -191,7 +191,7 @@ class Node:
         elif not await self.process.drain(grace_s):
             self._host.events.warning("node.drain_cut", role=self.role_name, grace_s=grace_s)
         await self.process.stop()
-        await self._host.doors.stop_tasks()
+        await self._host.runtime.stop_tasks()
         await self._meta.close()
         await self._host.close()
 

@@ -18,7 +18,7 @@ from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.embedded import runtime_folder
 from elanus.app.prefork.primary import Hosting, StoreOwner
 from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
-from elanus.app.prefork.read_worker import Mirror
+from elanus.app.prefork.read_worker import ReadWorker
 from elanus.app.prefork.reuse_port import shared_port
 from elanus.app.server.serve import COMPLAINT, Companion, Running, forever, run_and_leave
 from elanus.app.server.standalone import Standalone
@@ -58,7 +58,7 @@ def _mirrors(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
     server = msgspec.structs.replace(settings.server, metrics_port=-1)
     settings, beside = msgspec.structs.replace(settings, server=server), Companion(lambda _: None, forever)
     return [
-        KeptProcess(f"mirror {slot}", partial(run_and_leave, partial(Mirror.start, owner, slot), settings, beside))
+        KeptProcess(f"mirror {slot}", partial(run_and_leave, partial(ReadWorker.start, owner, slot), settings, beside))
         for slot in range(1, count)
     ]
 

@@ -10,11 +10,11 @@ import msgspec
 from elanus.app.config.settings import Settings
 from elanus.app.server.metrics import merged
 from elanus.app.server.process import Host
-from elanus.app.server.roles import AllRoles, Footing
+from elanus.app.server.roles import AllRoles, ProcessContext
 from elanus.link.transport import Link, StreamTransport
 from elanus.meta.manifests import Manifests
 from elanus.nodes.protocols.contracts import Coordinator, Streaming
-from elanus.nodes.read_workers.primary import Mirrors
+from elanus.nodes.read_workers.primary import ReadWorkers
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.wal.worker_feed import FedLog
 
@@ -29,29 +29,31 @@ class StoreOwner(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Hosting:
-    """Mirrors are wanted. `folder`: a private one for sockets; `tell`: hears where they can join."""
+    """ReadWorkers are wanted. `folder`: a private one for sockets; `tell`: hears where they can join."""
 
     folder: str
     tell: Callable[[StoreOwner], None]
 
-    def host(self, host: Host, settings: Settings, footing: Footing, cluster_id: str) -> HostedMirrors:
-        """Before the roles are made; they are to stand on the `footing` of what this gives."""
-        return HostedMirrors(self, host, settings, footing, cluster_id)
+    def host(self, host: Host, settings: Settings, context: ProcessContext, cluster_id: str) -> HostedReadWorkers:
+        """Before the roles are made; they are to stand on the `context` of what this gives."""
+        return HostedReadWorkers(self, host, settings, context, cluster_id)
 
 
-class HostedMirrors:
+class HostedReadWorkers:
     """Those of one server."""
 
-    def __init__(self, hosting: Hosting, host: Host, settings: Settings, footing: Footing, cluster_id: str) -> None:
-        log = FedLog(footing.log)
-        self.footing = replace(footing, log=log)
+    def __init__(
+        self, hosting: Hosting, host: Host, settings: Settings, context: ProcessContext, cluster_id: str
+    ) -> None:
+        log = FedLog(context.log)
+        self.context = replace(context, log=log)
         self._hosting = hosting
         self._settings = settings
         self._cluster_id = cluster_id
         link = Link(f"unix:{hosting.folder}/owner", cluster_id)
-        self._transport = StreamTransport(link, host.doors, report=host.on_unexpected, observe=host.metrics.observe)
-        manifests = Manifests(footing.doors, footing.meta, footing.objects)
-        self.mirrors = Mirrors(footing.doors, footing.events, manifests, log, self._transport)
+        self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
+        manifests = Manifests(context.runtime, context.meta, context.objects)
+        self.mirrors = ReadWorkers(context.runtime, context.events, manifests, log, self._transport)
 
     async def open(self, roles: AllRoles) -> None:
         """Let mirrors join."""
@@ -69,6 +71,6 @@ class HostedMirrors:
         return merged(own, self.mirrors.metrics())
 
     async def close(self, patience_s: float) -> None:
-        """Mirrors are told to stop by whoever started them: let them end first."""
+        """ReadWorkers are told to stop by whoever started them: let them end first."""
         await self.mirrors.until_left(patience_s)
         await self._transport.close()

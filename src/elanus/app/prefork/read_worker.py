@@ -1,6 +1,6 @@
 """A mirror: a process that serves clients on the port of the process that owns the store, and what that one serves.
 
-`nodes/read_workers/protocol.py` says what a mirror is and asks for. `MirrorRoles` connects its roles; `Mirror`
+`nodes/read_workers/protocol.py` says what a mirror is and asks for. `ReadWorkerRoles` connects its roles; `ReadWorker`
 is the server around them, on the owner's folder, to which it writes only what restores bring.
 """
 
@@ -17,7 +17,7 @@ from elanus.app.prefork.primary import StoreOwner
 from elanus.app.server.access import control_access
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import ReplyLostError, UnavailableError
 from elanus.base.process.malloc_tuning import memory_share
 from elanus.link.transport import Link, StreamTransport
@@ -26,14 +26,14 @@ from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.read_workers.protocol import Origin, Teller
 from elanus.nodes.read_workers.worker import NearestReads, OriginLog, OriginMeta
-from elanus.nodes.streaming.read_worker import MirrorStreamingNode
+from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
 
 OWNER_ID: Final = 1
 """Of the only node that the owner's coordinator knows. A mirror has its own roles answer for it."""
 
 
-class MirrorRoles:
+class ReadWorkerRoles:
     """The roles of a mirror, connected with one another and with the owner's."""
 
     def __init__(
@@ -51,10 +51,10 @@ class MirrorRoles:
         self._name = name
         self._origin = transport.connect(address, Origin)
         roles = make(self._origin)
-        roles.streaming_kind = MirrorStreamingNode
+        roles.streaming_kind = ReadWorkerStreamingNode
         coordinator = transport.connect(address, Coordinator)
         streaming = roles.streaming(0)
-        assert isinstance(streaming, MirrorStreamingNode)
+        assert isinstance(streaming, ReadWorkerStreamingNode)
         self.streaming = streaming
         self.query = roles.query()
         streaming.connect(coordinator, {OWNER_ID: self.query})
@@ -78,7 +78,7 @@ class MirrorRoles:
             await self._origin.leave(self._name)
 
 
-class Mirror:
+class ReadWorker:
     """See the module's head; implements `serve.Server`."""
 
     def __init__(self, settings: Settings, owner: StoreOwner, slot: int) -> None:
@@ -89,7 +89,7 @@ class Mirror:
         self.address = ""
 
     @classmethod
-    async def start(cls, owner: StoreOwner, slot: int, settings: Settings) -> Mirror:
+    async def start(cls, owner: StoreOwner, slot: int, settings: Settings) -> ReadWorker:
         """Join the owner and serve. `slot`: no other mirror that lives has the same."""
         mirror = cls(settings, owner, slot)
         await mirror._host.unless_failed(mirror._open())
@@ -99,27 +99,27 @@ class Mirror:
         host, settings, owner = self._host, self._settings, self._owner
         host.prepare_libraries()
         folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
-        objects = await open_posix(host.doors, f"{folder}/objects", shared=True)
+        objects = await open_posix(host.runtime, f"{folder}/objects", shared=True)
         link = Link(f"unix:{owner.folder}/mirror-{self._slot}", owner.cluster_id, grace_s=settings.server.stop_grace_s)
-        self._transport = StreamTransport(link, host.doors, report=host.on_unexpected, observe=host.metrics.observe)
+        self._transport = StreamTransport(link, host.runtime, report=host.on_unexpected, observe=host.metrics.observe)
 
-        name = host.doors.random.token()
+        name = host.runtime.random.token()
 
         def make(origin: Origin) -> Roles:
-            footing = Footing(
-                host.doors,
+            context = ProcessContext(
+                host.runtime,
                 OriginMeta(origin),
                 objects,
-                OriginLog(host.doors, origin, name),
+                OriginLog(host.runtime, origin, name),
                 host.events,
                 settings,
-                partial(host.doors.files.free_bytes, folder),
+                partial(host.runtime.files.free_bytes, folder),
                 serving_threads=host.serving_threads,
                 memory_share=memory_share,
             )
-            return Roles(footing)
+            return Roles(context)
 
-        self.roles = MirrorRoles(self._transport, owner.address, make, name, self.metrics)
+        self.roles = ReadWorkerRoles(self._transport, owner.address, make, name, self.metrics)
         self.roles.proxy.offer_files(objects)
         await self.roles.join()
         await self._listen()
@@ -129,7 +129,7 @@ class Mirror:
         self._wire = client_server(proxy, self._host, server)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, self.roles.node_id, self._host, self._settings)
-            self._host.doors.tasks.spawn(proxy.access.ask_for_ever(self.roles.node_id), name="hearing of rights")
+            self._host.runtime.tasks.spawn(proxy.access.ask_for_ever(self.roles.node_id), name="hearing of rights")
         self.address = await listen(self._wire, server, shares_port=True)
 
     # --- while it runs ----------------------------------------------------------------------------------------------
@@ -153,6 +153,6 @@ class Mirror:
         """Refuse new calls and let those under way end."""
         await self._wire.stop(grace_s)
         await self.roles.leave()
-        await self._host.doors.stop_tasks()
+        await self._host.runtime.stop_tasks()
         await self._transport.close()
         await self._host.close()

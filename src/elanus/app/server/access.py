@@ -24,10 +24,10 @@ SALT_TOKENS: Final = 2
 
 async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: Host, settings: Settings) -> None:
     """Put a gate before every call. SettingsError when everybody would have the key."""
-    doors = host.doors
+    runtime = host.runtime
     if password := first_password(settings.access, os.environ):
-        salt = bytes.fromhex("".join(doors.random.token() for _ in range(SALT_TOKENS)))
-        await proxy.access.coordinator.set_first_password(await doors.compute.run_aside(hashed, password, salt))
+        salt = bytes.fromhex("".join(runtime.random.token() for _ in range(SALT_TOKENS)))
+        await proxy.access.coordinator.set_first_password(await runtime.compute.run_aside(hashed, password, salt))
     await proxy.access.ask(node_id)
     root = proxy.rights().user(ROOT)
     if is_wide(settings.server) and root is not None and matches(WELL_KNOWN, root.password_hash):
@@ -36,7 +36,7 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
             f"new store name a file with another one (access.root_password_file) or set {ROOT_PASSWORD_VARIABLE}; for "
             "one that has users start with --host 127.0.0.1, change the password of root, and start again"
         )
-    wire.control_access(AccessGate(proxy, Logins(doors)))
+    wire.control_access(AccessGate(proxy, Logins(runtime)))
 
 
 def lets_everybody_in(settings: Settings) -> bool:

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from elanus.app.config.object_store_urls import same_log
 from elanus.base.errors import Action, CorruptedError, ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import ConflictError, create, fetch, run
 from elanus.meta.records import CLUSTER, LOG, PCHANNELS, PROMOTED, Cluster, LogRecord, Promoted
 from elanus.meta.store import MetaStore
@@ -32,7 +32,7 @@ class ForeignStoreError(CorruptedError):
     action = Action.FIX_REQUEST
 
 
-async def settle_cluster_id(doors: Doors, meta: MetaStore, objects: ObjectStore, *, meta_name: str) -> str:
+async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectStore, *, meta_name: str) -> str:
     """The cluster's id, made if both stores are new. ForeignStoreError, by `meta_name` (a file or an address), when
     they name different stores; MovedError."""
     moved = await fetch(meta, Promoted, PROMOTED)
@@ -42,7 +42,7 @@ async def settle_cluster_id(doors: Doors, meta: MetaStore, objects: ObjectStore,
     kept = await _kept(objects)
     if stored is None and not kept:
         with suppress(ObjectExistsError):
-            await objects.put(paths.CLUSTER, doors.random.token().encode())
+            await objects.put(paths.CLUSTER, runtime.random.token().encode())
         kept = await _kept(objects)
     if stored is None and not await objects.list(paths.COLLECTIONS_PREFIX):
         with suppress(ConflictError):

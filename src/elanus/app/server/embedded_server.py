@@ -1,7 +1,7 @@
 """The server process behind `elanus.connect`: one folder, a private socket, gone when nobody needs it.
 
-Started by `app.embedded` as `main(data, runtime)`, detached from the client that happened to be first. Its runtime
-folder is private to the user and holds
+Started by `app.embedded` as `main(data, socket_dir)`, detached from the client that happened to be first. Its
+socket_dir folder is private to the user and holds
 
     LOCK   held for the life of the helper: at most one per folder
     s      the socket that Milvus clients speak to
@@ -39,16 +39,16 @@ from elanus.base.process.directory_lock import FolderLock
 LOG_FILE = "log"
 
 
-def main(data: str, runtime: str) -> None:
+def main(data: str, socket_dir: str) -> None:
     """Serve the folder `data` from the runtime folder until idle. Never returns anything; speaks through `_say`."""
     os.umask(0o077)
     try:
-        lock = FolderLock.acquire(runtime)
+        lock = FolderLock.acquire(socket_dir)
     except InUseError:
         _say(BUSY)
         return
     try:
-        _run(data, runtime)
+        _run(data, socket_dir)
     except ElanusError as error:
         _say(f"{REFUSED}{error.message}")
     finally:
@@ -56,31 +56,31 @@ def main(data: str, runtime: str) -> None:
     leave(0)
 
 
-def _run(data: str, runtime: str) -> None:
+def _run(data: str, socket_dir: str) -> None:
     chosen = settings.load(
         environment=os.environ,
         flags={
             "storage.data": data,
-            "server.unix_path": f"{runtime}/{SERVER_SOCKET}",
+            "server.unix_path": f"{socket_dir}/{SERVER_SOCKET}",
             "server.metrics_port": -1,
             # The socket is private: it needs neither passwords nor certificates meant for a server's port.
             "access.enabled": "false",
             **dict.fromkeys(("server.tls_certificate", "server.tls_key", "server.tls_authority"), ""),
         },
     )
-    presence = Presence(chosen, runtime)
+    presence = Presence(chosen, socket_dir)
     run(Standalone.start, chosen, Companion(presence.announce, presence.until_idle))
 
 
 class Presence:
     """Counts clients by the connections they hold open, and ends when there were none for `embedded.idle_exit_s`."""
 
-    def __init__(self, chosen: Settings, runtime: str) -> None:
+    def __init__(self, chosen: Settings, socket_dir: str) -> None:
         self._idle_exit_s = chosen.embedded.idle_exit_s
-        self._runtime = runtime
+        self._socket_dir = socket_dir
         self._data = chosen.storage.data
         self._served: tuple[int, int] | None = None
-        self._path = f"{runtime}/{PRESENCE_SOCKET}"
+        self._path = f"{socket_dir}/{PRESENCE_SOCKET}"
         self._clients = 0
         self._idle = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -94,7 +94,7 @@ class Presence:
         async with self._listening():
             self._arm()
             _say(READY)
-            _redirect_to_log(f"{self._runtime}/{LOG_FILE}")
+            _redirect_to_log(f"{self._socket_dir}/{LOG_FILE}")
             await self._idle.wait()
 
     @contextlib.asynccontextmanager

@@ -32,20 +32,20 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientS
     if settings.transport == "grpc":
         host.events.warning("server.without_rest", transport="grpc")
         kind = import_module(GRPC_SERVER).GrpcServer
-        server = kind(proxy, host.doors, report=report, observe=observe, connection_age_s_max=age_s_max)
+        server = kind(proxy, host.runtime, report=report, observe=observe, connection_age_s_max=age_s_max)
     else:
         allowed = frozenset(one.strip() for one in settings.web_origins.split(",") if one.strip())
         server = HttpServer(
-            proxy, host.doors, report=report, observe=observe, connection_age_s_max=age_s_max, web_origins=allowed
+            proxy, host.runtime, report=report, observe=observe, connection_age_s_max=age_s_max, web_origins=allowed
         )
         if proxy.files is not None:
             server.offer_backups(proxy.files)
     if settings.tls_certificate:
         names = (settings.tls_certificate, settings.tls_key, settings.tls_authority)
         files = CertificateFiles(*(os.path.abspath(name) if name else "" for name in names))
-        certificates = Certificates(host.doors, files)
+        certificates = Certificates(host.runtime, files)
         server.encrypt(certificates)
-        Loop(host.doors, "certificates", partial(_look, host, certificates), Pace(LOOK_S)).start(at_once=True)
+        Loop(host.runtime, "certificates", partial(_look, host, certificates), Pace(LOOK_S)).start(at_once=True)
     return server
 
 

@@ -1,4 +1,5 @@
-"""What every server process has under it, whatever it serves: doors, events, metrics, and the failure that ends it."""
+"""What every server process has under it, whatever it serves: runtime, events, metrics, and the failure that ends
+it."""
 
 from __future__ import annotations
 
@@ -18,7 +19,7 @@ from elanus.base.errors import Action, ElanusError, InvariantError
 from elanus.base.jit import Announcement
 from elanus.base.process.malloc_tuning import keep_heap_small
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TURN_S, take_turns
-from elanus.base.runtime.system import RealDoors, available_cores, real_doors
+from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
 from elanus.base.telemetry.loop_lag import LoopWatch
 from elanus.index.scan.faiss_kernels import ask_for_no_signals, initialize_thread
@@ -36,7 +37,7 @@ class Host:
         self.building_threads = settings.index.build_threads or available_cores()
         LONG_WORK.spared_cores = settings.index.spared_cores
         take_turns(SHORT_TURN_S)  # and with this thread those that it starts, but for the background's
-        self.doors: RealDoors = real_doors(
+        self.runtime: RealRuntime = real_runtime(
             self.on_failure,
             on_fault=self.on_fault,
             cores=self.serving_threads,
@@ -44,7 +45,7 @@ class Host:
             initialize_background=partial(take_turns, 0),
         )
         level = Level[settings.logging.level.upper()]
-        self.events = Events(self.doors.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
+        self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
         self.metrics = ServerMetrics(lambda: self.fault())
         self.fault = self.failure
         self._watch = LoopWatch(self._on_beat, self._on_held)
@@ -78,7 +79,7 @@ class Host:
         """Told when it is loaded, and now and then. Warns once a day before the end."""
         self.certificates[setting] = at_ms
         self.metrics.certificates.of(setting).set(at_ms / 1000)
-        now_ms = self.doors.clock.now_ms()
+        now_ms = self.runtime.clock.now_ms()
         if now_ms >= self._warned_ms.get(setting, 0) + certificate_expiry.DAY_MS:
             for warning in certificate_expiry.warnings({setting: at_ms}, now_ms):
                 self._warned_ms[setting] = now_ms
@@ -86,12 +87,12 @@ class Host:
 
     def warnings(self) -> tuple[str, ...]:
         """What the operator should see to, though all is well now."""
-        return certificate_expiry.warnings(self.certificates, self.doors.clock.now_ms())
+        return certificate_expiry.warnings(self.certificates, self.runtime.clock.now_ms())
 
     # --- failing ----------------------------------------------------------------------------------------------------
     def _on_held(self, seconds: float, place: str) -> None:
         """A step held the event loop, so that nobody was served meanwhile; told once a minute at most."""
-        now_s = self.doors.clock.monotonic_s()
+        now_s = self.runtime.clock.monotonic_s()
         if now_s - self._told_s >= HELD_TOLD_EVERY_S:
             self._told_s = now_s
             self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
@@ -142,7 +143,7 @@ class Host:
     async def close(self) -> None:
         """Stop all tasks and threads."""
         self._watch.close()
-        await self.doors.stop_tasks()
-        self.doors.close()
+        await self.runtime.stop_tasks()
+        self.runtime.close()
         if self._failed.done():
             self._failed.exception()

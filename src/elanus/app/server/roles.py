@@ -1,7 +1,8 @@
 """Makes the roles of a process from what the process stands on. Whoever runs Elanus makes them here: a server with all
 roles, a process of a cluster, the worlds of tests and the simulator.
 
-`Footing` is what differs between them (which stores, doors and settings); nothing below this module knows the shape.
+`ProcessContext` is what differs between them (which stores, runtime and settings); nothing below this module knows the
+shape.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from elanus.app.config.object_store_urls import StoreUrlError, open_place, parse
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import parse_origins
 from elanus.base.process.malloc_tuning import machine_memory_bytes
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
 from elanus.functions.providers.models import Models
 from elanus.meta.store import MetaStore
 from elanus.nodes.cluster.coordinator_client import sole_coordinator
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, Lead, SoleLead
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
@@ -46,12 +47,12 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Footing:
+class ProcessContext:
     """What one process stands on. `free_bytes`: room left on the disk of the log, where it has one. `threads`: how many
     serve, and how many build. `while_leading`: runs in whichever process has the active coordinator.
     `memory_share`: what the process holds of the memory it may use."""
 
-    doors: Doors
+    runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
     log: Log
@@ -98,26 +99,26 @@ class Roles:
     query_kind: Callable[..., QueryNode] = QueryNode
     data_kind: Callable[..., DataNode] = DataNode
 
-    def __init__(self, footing: Footing) -> None:
-        self.footing = footing
-        self.execution = Execution(footing.doors.compute, footing.doors.random, footing.serving_threads)
+    def __init__(self, context: ProcessContext) -> None:
+        self.context = context
+        self.execution = Execution(context.runtime.compute, context.runtime.random, context.serving_threads)
 
     @cached_property
     def services(self) -> Services:
         """What functions reach the world by. SettingsError."""
-        doors, settings = self.footing.doors, self.footing.settings.models
+        runtime, settings = self.context.runtime, self.context.settings.models
         try:
             allowance = settings.allowance(os.environ)
             Callees.allowed = parse_origins(settings.tokenizers)
         except ValueError as error:
             raise SettingsError(f"a setting of models is wrong: {error}") from error
-        return Services(doors, Models(doors, allowance, settings.timeout_s, settings.calls_max))
+        return Services(runtime, Models(runtime, allowance, settings.timeout_s, settings.calls_max))
 
     def streaming(self, node_id: int) -> StreamingNode:
         """A streaming node; still to be connected."""
-        footing = self.footing
-        settings = footing.settings
-        storage = Storage(footing.doors, footing.meta, footing.objects, footing.free_bytes, footing.memory_share)
+        context = self.context
+        settings = context.settings
+        storage = Storage(context.runtime, context.meta, context.objects, context.free_bytes, context.memory_share)
         limits = StreamingLimits(
             growing_bytes_max=settings.segment.flush_bytes_max,
             growing_bytes_stop=settings.segment.growing_bytes_max,
@@ -129,43 +130,43 @@ class Roles:
             memory_share_slow=settings.quotas.memory_share_slow,
             memory_share_max=settings.quotas.memory_share_max,
         )
-        return self.streaming_kind(node_id, storage, footing.log, self.execution, limits, footing.events)
+        return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
 
     def query(self) -> QueryNode:
         """A query node."""
-        footing = self.footing
+        context = self.context
         return self.query_kind(
-            footing.doors,
-            footing.objects,
+            context.runtime,
+            context.objects,
             self.execution,
-            footing.settings.segment.loaded_bytes_max,
-            interim_indexes=footing.settings.index.interim_enabled,
+            context.settings.segment.loaded_bytes_max,
+            interim_indexes=context.settings.index.interim_enabled,
             process_bytes_max=machine_memory_bytes(),
         )
 
     def data(self) -> DataNode:
         """A data node."""
-        footing = self.footing
+        context = self.context
         limit = machine_memory_bytes()
         return self.data_kind(
-            footing.doors, footing.objects, footing.building_threads, footing.memory_share, limit, self.services
+            context.runtime, context.objects, context.building_threads, context.memory_share, limit, self.services
         )
 
     def proxy(
         self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = PATIENCE_S
     ) -> Proxy:
         """A proxy that repeats for so long what waits for a shard."""
-        limits = self.footing.settings.quotas.limits()
-        return Proxy(self.footing.doors, coordinator, streaming, patience_s, limits, self.services)
+        limits = self.context.settings.quotas.limits()
+        return Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)
 
     def spills(self) -> Spills:
         """How large results reach other processes."""
-        cluster = self.footing.settings.cluster
-        return Spills(self.footing.doors, self.footing.objects, cluster.reply_bytes_max, cluster.spill_ttl_s)
+        cluster = self.context.settings.cluster
+        return Spills(self.context.runtime, self.context.objects, cluster.reply_bytes_max, cluster.spill_ttl_s)
 
     def coordinator(self, peers: Peers, *, adopts: bool) -> CoordinatorRole:
         """A coordinator that leads once it is elected. `adopts`: owners may live on from an earlier lead."""
-        settings = self.footing.settings
+        settings = self.context.settings
         compaction = settings.compaction
         background = BackgroundLimits(
             segment_bytes_max=settings.segment.segment_bytes_max,
@@ -179,19 +180,19 @@ class Roles:
 
     def leader(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:
         """The coordinator's state and loops for that lead."""
-        if self.footing.while_leading is not None:
-            lead.ground.doors.tasks.spawn(self.footing.while_leading(), name="while leading")
+        if self.context.while_leading is not None:
+            lead.context.runtime.tasks.spawn(self.context.while_leading(), name="while leading")
         return Leader(lead, peers, limits)
 
-    def surroundings(self, node_id: int) -> Surroundings:
+    def coordinator_context(self, node_id: int) -> CoordinatorContext:
         """What a coordinator stands on. SettingsError."""
-        footing = self.footing
+        context = self.context
         try:
-            allowed = parse_places(footing.settings.storage.places)
+            allowed = parse_places(context.settings.storage.places)
         except StoreUrlError as error:
             raise SettingsError(f"the setting storage.places is wrong: {error.message}") from error
-        places = Places(footing.objects, allowed, partial(open_place, footing.doors, os.environ))
-        return Surroundings(node_id, footing.doors, footing.meta, footing.objects, footing.events, places)
+        places = Places(context.objects, allowed, partial(open_place, context.runtime, os.environ))
+        return CoordinatorContext(node_id, context.runtime, context.meta, context.objects, context.events, places)
 
     # --- all in one process -----------------------------------------------------------------------------------------
     def together(self, node_id: int, query_count: int = 1, border: Border = no_border) -> AllRoles:
@@ -203,7 +204,7 @@ class Roles:
         known_proxies: dict[int, ProxyCache] = {}
         peers = Peers(known_streaming, known_query, {node_id: border(data, Data)}, known_proxies)
         coordinator = self.coordinator(peers, adopts=False)
-        known_coordinator = sole_coordinator(self.footing.doors.clock, border(coordinator, Coordinator))
+        known_coordinator = sole_coordinator(self.context.runtime.clock, border(coordinator, Coordinator))
         streaming.connect(known_coordinator, known_query)
         proxy = self.proxy(known_coordinator, known_streaming)
         known_proxies[node_id] = border(proxy, ProxyCache)
@@ -212,14 +213,14 @@ class Roles:
     async def lead_alone(self, node_id: int, coordinator: CoordinatorRole) -> SoleLead:
         """Elect the only coordinator there can be, and return when everything is served. Leave the lead before the
         other roles are closed: what is done in it needs them."""
-        lead = SoleLead(Candidate(self.surroundings(node_id)), coordinator, self.lead_ended)
+        lead = SoleLead(Candidate(self.coordinator_context(node_id)), coordinator, self.lead_ended)
         await lead.start()
         return lead
 
     def lead_ended(self, reason: str) -> None:
         """Another coordinator leads from now on, or this one anew."""
-        self.footing.events.warning("coordinator.lead_ended", reason=reason)
+        self.context.events.warning("coordinator.lead_ended", reason=reason)
 
 
-MakeRoles = Callable[[Footing], Roles]
+MakeRoles = Callable[[ProcessContext], Roles]
 """`Roles`, or a kind of it that a test wants."""

@@ -11,13 +11,13 @@ import os
 from functools import partial
 
 from elanus.app.config.settings import Settings
-from elanus.app.prefork.primary import HostedMirrors, Hosting
+from elanus.app.prefork.primary import HostedReadWorkers, Hosting
 from elanus.app.server.access import control_access
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import take_folder
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
-from elanus.app.server.roles import Footing, Roles, no_border
+from elanus.app.server.roles import ProcessContext, Roles, no_border
 from elanus.base.process.directory_lock import FolderLock
 from elanus.base.process.malloc_tuning import memory_share
 from elanus.meta.local import LocalMetaStore
@@ -36,11 +36,11 @@ class Standalone:
     def __init__(self, settings: Settings, lock: FolderLock, hosting: Hosting | None = None) -> None:
         self._settings = settings
         self._hosting = hosting
-        self._hosted: HostedMirrors | None = None
+        self._hosted: HostedReadWorkers | None = None
         self._lock = lock
         self._host = Host(settings)
         self._host.fault = self.fault
-        self.doors = self._host.doors
+        self.runtime = self._host.runtime
         self.events = self._host.events
         self.address = ""
 
@@ -60,40 +60,40 @@ class Standalone:
 
     # --- building ---------------------------------------------------------------------------------------------------
     async def _open(self, folder: str) -> None:
-        self.meta: LocalMetaStore = await open_sqlite(self.doors, f"{folder}/meta.db")
+        self.meta: LocalMetaStore = await open_sqlite(self.runtime, f"{folder}/meta.db")
         self.objects: PosixObjectStore = await open_posix(
-            self.doors, f"{folder}/objects", partial(self._host.on_failure, "object store")
+            self.runtime, f"{folder}/objects", partial(self._host.on_failure, "object store")
         )
-        cluster_id = await settle_cluster_id(self.doors, self.meta, self.objects, meta_name="meta.db")
+        cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
         self._host.prepare_libraries()
-        footing, border = self._footing(folder), no_border
+        context, border = self._context(folder), no_border
         if self._hosting is not None:
-            self._hosted = self._hosting.host(self._host, self._settings, footing, cluster_id)
-            footing, border = self._hosted.footing, self._hosted.mirrors.border
-        roles = Roles(footing)
+            self._hosted = self._hosting.host(self._host, self._settings, context, cluster_id)
+            context, border = self._hosted.context, self._hosted.mirrors.border
+        roles = Roles(context)
         if self._hosted is not None:
             roles.streaming_kind = OriginStreamingNode
         self.roles = roles.together(NODE_ID, border=border)
         self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
         await self._listen()
 
-    def _footing(self, folder: str) -> Footing:
-        settings, doors = self._settings, self.doors
+    def _context(self, folder: str) -> ProcessContext:
+        settings, runtime = self._settings, self.runtime
         log = FileLog(
-            doors,
+            runtime,
             f"{folder}/wal",
             file_bytes_max=settings.log.file_bytes_max,
             guard=self._lock.check,
             events=self.events,
         )
-        return Footing(
-            doors,
+        return ProcessContext(
+            runtime,
             self.meta,
             self.objects,
             log,
             self.events,
             settings,
-            partial(doors.files.free_bytes, folder),
+            partial(runtime.files.free_bytes, folder),
             serving_threads=self._host.serving_threads,
             building_threads=self._host.building_threads,
             memory_share=memory_share,
@@ -105,7 +105,7 @@ class Standalone:
         self._wire = client_server(proxy, self._host, server)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, NODE_ID, self._host, self._settings)
-            self.doors.tasks.spawn(proxy.access.ask_for_ever(NODE_ID), name="hearing of rights")
+            self.runtime.tasks.spawn(proxy.access.ask_for_ever(NODE_ID), name="hearing of rights")
         if server.unix_path:
             self.address = f"unix:{server.unix_path}"
             await self._wire.start((self.address,))
@@ -145,7 +145,7 @@ class Standalone:
         if not self._host.failure():
             await self._lead.leave()
         await self.roles.streaming.close()
-        await self.doors.stop_tasks()
+        await self.runtime.stop_tasks()
         await self.meta.close()
         await self._host.close()
         self._lock.release()

@@ -19,7 +19,7 @@ from typing import Final
 
 from elanus.base.errors import Action, ElanusError, OverloadedError
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 
 PENDING_MAX: Final = 1024
 START_S_MAX: Final = 600.0
@@ -39,8 +39,8 @@ class CompanionError(ElanusError):
 class CompanionProcess:
     """Started for the first message, and again for the next one after it ended. `name` is for errors."""
 
-    def __init__(self, doors: Doors, name: str, command: Sequence[str]) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, name: str, command: Sequence[str]) -> None:
+        self._runtime = runtime
         self._name = name
         self._command = command
         self._waiting: deque[tuple[bytes, asyncio.Future[bytes]]] = deque()
@@ -55,7 +55,7 @@ class CompanionProcess:
         self._waiting.append((message, outcome))
         self._more.set()
         if self._job is None or self._job.done():
-            self._job = self._doors.tasks.spawn(self._keep(), name=self._name)
+            self._job = self._runtime.tasks.spawn(self._keep(), name=self._name)
         answer: bytes = await outcome
         if answer[:1] == _ERROR:
             raise CompanionError(f"{self._name}: {answer[1:].decode(errors='replace')}")
@@ -82,7 +82,7 @@ class CompanionProcess:
                     process = process or await asyncio.create_subprocess_exec(
                         *self._command, stdin=PIPE, stdout=PIPE, start_new_session=True
                     )
-                    settle(outcome, await self._doors.tasks.timeout(within_s, _exchange(process, message)))
+                    settle(outcome, await self._runtime.tasks.timeout(within_s, _exchange(process, message)))
                     within_s = ANSWER_S_MAX
                 self._drop_first()
         except (OSError, EOFError, TimeoutError) as error:

@@ -1,4 +1,4 @@
-"""The doors: the only way for Elanus to reach time, chance, identity, concurrency and the disk.
+"""The runtime: the only way for Elanus to reach time, chance, identity, concurrency and the disk.
 
 Production passes real ones (`base.real`), the simulator passes virtual ones, and the code between never knows.
 """
@@ -207,8 +207,8 @@ class Files(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Doors:
-    """All doors in one value, passed down from `app/`."""
+class Runtime:
+    """All runtime in one value, passed down from `app/`."""
 
     clock: Clock
     random: Random

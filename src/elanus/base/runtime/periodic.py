@@ -14,7 +14,7 @@ from typing import Final
 
 from elanus.base.errors import PASSING, ElanusError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.base.telemetry.metrics import METRICS
 
@@ -40,10 +40,10 @@ class Loop:
     """See the module's head. `name` says what is done, the same for all loops that do it."""
 
     def __init__(
-        self, doors: Doors, name: str, step: Callable[[], Awaitable[None]], pace: Pace, events: Events = QUIET
+        self, runtime: Runtime, name: str, step: Callable[[], Awaitable[None]], pace: Pace, events: Events = QUIET
     ) -> None:
         self.name = name
-        self._doors = doors
+        self._runtime = runtime
         self._step = step
         self._pace = pace
         self._events = events
@@ -54,7 +54,7 @@ class Loop:
         """Begin, with a step or with a pause."""
         if at_once:
             self.wake()
-        self._job = self._doors.tasks.spawn(self.run(), name=self.name)
+        self._job = self._runtime.tasks.spawn(self.run(), name=self.name)
 
     def wake(self) -> None:
         """Have a step taken that begins after now."""
@@ -69,7 +69,7 @@ class Loop:
     async def run(self) -> None:
         """Take the steps in the caller's own task, until that is cancelled."""
         pace, trouble = self._pace, ""
-        backoff = Backoff(self._doors.random, pace.retry_s, pace.retry_s_max)
+        backoff = Backoff(self._runtime.random, pace.retry_s, pace.retry_s_max)
         pause_s = pace.every_s
         try:
             while True:
@@ -85,7 +85,7 @@ class Loop:
                         self._events.warning("loop.failed", loop=self.name, error=trouble)
                     pause_s = backoff.next_s()
                     continue
-                _SUCCEEDED.of(self.name).set(self._doors.clock.now_ms() / 1000)
+                _SUCCEEDED.of(self.name).set(self._runtime.clock.now_ms() / 1000)
                 if trouble:
                     self._events.info("loop.mended", loop=self.name)
                     trouble = ""
@@ -98,7 +98,7 @@ class Loop:
         """Until the loop is woken; after `seconds` at the latest, unless these are 0."""
         if seconds and not self._woken.is_set():
             try:
-                await self._doors.tasks.timeout(seconds, self._woken.wait())
+                await self._runtime.tasks.timeout(seconds, self._woken.wait())
             except TimeoutError:
                 return
         await self._woken.wait()

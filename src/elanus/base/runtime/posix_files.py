@@ -1,4 +1,4 @@
-"""The real disk: POSIX files behind `doors.Files`.
+"""The real disk: POSIX files behind `runtime.Files`.
 
 Invariants
 - Nothing here ever overwrites bytes: files only grow, and a name is taken by O_EXCL or link, except in `rename`.
@@ -248,7 +248,7 @@ def _advise(descriptor: int, offset: int, length: int, advice: str) -> None:
 
 
 class PosixFiles:
-    """`doors.Files` on the operating system's file system."""
+    """`runtime.Files` on the operating system's file system."""
 
     @_translated
     def create(self, path: str) -> AppendFile:

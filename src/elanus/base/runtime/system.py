@@ -1,4 +1,4 @@
-"""The real doors: the machine's clock, chance, asyncio tasks, threads and disk, in one value with an end."""
+"""The real runtime: the machine's clock, chance, asyncio tasks, threads and disk, in one value with an end."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from elanus.base.runtime.core_reservation import available_cores as available_cores
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import SWITCH_S
 from elanus.base.runtime.posix_files import PosixFiles
 from elanus.base.runtime.tasks import LoopTasks, OnFailure
@@ -23,7 +23,7 @@ _STEADY_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC
 
 
 class SystemClock:
-    """`doors.Clock` of the machine and the running loop."""
+    """`runtime.Clock` of the machine and the running loop."""
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -36,7 +36,7 @@ class SystemClock:
 
 
 class SystemRandom:
-    """`doors.Random` from the operating system's entropy."""
+    """`runtime.Random` from the operating system's entropy."""
 
     def __init__(self) -> None:
         self._generator = random.Random()
@@ -52,14 +52,14 @@ class SystemRandom:
 
 
 @dataclass(frozen=True, slots=True)
-class RealDoors(Doors):
-    """Doors that own threads and tasks; `close` them when the process or handle ends."""
+class RealRuntime(Runtime):
+    """Runtime that own threads and tasks; `close` them when the process or handle ends."""
 
     tasks: LoopTasks
     compute: PoolCompute
 
     async def stop_tasks(self) -> None:
-        """Cancel every task spawned through these doors and wait for their ends."""
+        """Cancel every task spawned through these runtime and wait for their ends."""
         await self.tasks.cancel_all()
 
     def close(self) -> None:
@@ -67,15 +67,15 @@ class RealDoors(Doors):
         self.compute.close()
 
 
-def real_doors(
+def real_runtime(
     on_failure: OnFailure,
     *,
     on_fault: OnFailure | None = None,
     cores: int | None = None,
     initialize_serving: Callable[[], None] | None = None,
     initialize_background: Callable[[], None] | None = None,
-) -> RealDoors:
-    """Doors to the machine.
+) -> RealRuntime:
+    """Runtime to the machine.
 
     `on_failure(name, error)` hears of every task that died of an unexpected error, `on_fault` of what ended less than a
     task (by default the same). `cores` bounds the serving threads
@@ -83,7 +83,7 @@ def real_doors(
     of this process take turns every `SWITCH_S`.
     """
     sys.setswitchinterval(SWITCH_S)
-    return RealDoors(
+    return RealRuntime(
         clock=SystemClock(),
         random=SystemRandom(),
         tasks=LoopTasks(on_failure, on_fault),

@@ -14,7 +14,7 @@ _JOBS_BEFORE_SWEEP: Final = 64
 
 
 class TaskScope:
-    """Implements `doors.Tasks` on other tasks. A task that ends by `FencedError` does not fail the process: somebody
+    """Implements `runtime.Tasks` on other tasks. A task that ends by `FencedError` does not fail the process: somebody
     newer has taken over, so `lost` is called, whose owner should then `end` all tasks. After that none can be
     started."""
 

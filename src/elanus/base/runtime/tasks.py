@@ -39,7 +39,7 @@ class LoopJob:
 
 
 class LoopTasks:
-    """`doors.Tasks` on the running loop."""
+    """`runtime.Tasks` on the running loop."""
 
     def __init__(self, on_failure: OnFailure, on_fault: OnFailure | None = None) -> None:
         """`on_fault` hears of what `report` is told; without it, it counts as a failure."""

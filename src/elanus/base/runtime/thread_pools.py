@@ -164,7 +164,7 @@ def lower_thread_priority(niceness: int = BACKGROUND_NICENESS) -> None:
 
 
 class PoolCompute:
-    """`doors.Compute` on thread pools.
+    """`runtime.Compute` on thread pools.
 
     `initialize_serving` and `initialize_background` run once on each new thread of their pool; `app/` passes what sets
     the thread counts of faiss and Arrow, which `base` does not know.
@@ -185,7 +185,7 @@ class PoolCompute:
         self._background = ThreadPool("background", BACKGROUND_THREADS, background)
         self._disk = ThreadPool("disk", DISK_THREADS)
         self._aside = ThreadPool("aside", 1)
-        # Bound once: the doors are called on every batch.
+        # Bound once: the runtime are called on every batch.
         self.run = self._serving.run
         self.run_background = self._background.run
         self.run_io = self._disk.run

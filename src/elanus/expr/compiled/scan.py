@@ -4,7 +4,7 @@ One pass over the bytes for each key of the path: strings are skipped to their c
 brackets outside strings. Of equal keys in an object the last one counts, so every object on the way is read to its end.
 Documents are known to be JSON. What would need more than looking (an escape in a key or in the value, a list or an
 object as the value, a number of more than 18 digits) is called UNSURE and left to the decoder; so is every document by
-the twin.
+the reference.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def _integer(data: Uints8, at: int, end: int) -> int:
 
 
 def locate_unsure(documents: Documents, path: Steps, found: ScanOutput) -> None:
-    """Twin of `locate`: every document is left to the decoder."""
+    """Reference of `locate`: every document is left to the decoder."""
     found.kinds[:] = UNSURE
 
 

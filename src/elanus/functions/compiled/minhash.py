@@ -24,7 +24,7 @@ class Permutations(NamedTuple):
 
 
 def smallest_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
-    """The twin: permutation by permutation."""
+    """The reference: permutation by permutation."""
     found = np.full((len(offsets) - 1, len(permutations.factors)), _LOW, np.uint32)
     filled = np.flatnonzero(np.diff(offsets))
     if len(filled):

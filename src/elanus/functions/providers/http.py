@@ -49,7 +49,7 @@ class HttpAnswer(NamedTuple, Generic[T]):
     retry_after: str = ""
 
 
-class HttpDoor:
+class HttpListener:
     """Sends from any event loop. `threads`: posts under way at once."""
 
     def __init__(self, clock: Clock, threads: int) -> None:

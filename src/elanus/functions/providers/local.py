@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.process.subprocess_rpc import CompanionProcess
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import FunctionUnavailableError, RequestError
 
 EMBEDDINGS: Final = "elanus.embeddings"
@@ -64,8 +64,8 @@ def find_model(group: str, name: str) -> EntryPoint:
 class LocalModels:
     """Those of one process, each started when it is first asked."""
 
-    def __init__(self, doors: Doors) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
         self._started: dict[tuple[str, str], CompanionProcess] = {}
 
     async def ask(
@@ -74,11 +74,11 @@ class LocalModels:
         """What `read` makes of the model's answer, an array of float32 or int8 with a row for each text; ValueError
         says that it is none. RequestError: there is no such model. CompanionError, FunctionUnavailableError: it
         failed."""
-        found = await self._doors.compute.run_io(find_model, group, name)  # reads many files the first time
+        found = await self._runtime.compute.run_io(find_model, group, name)  # reads many files the first time
         key = (group, found.name)
         if key not in self._started:
             command = (sys.executable, "-m", "elanus.functions.providers.worker", *key)
-            self._started[key] = CompanionProcess(self._doors, f"local model {found.name}", command)
+            self._started[key] = CompanionProcess(self._runtime, f"local model {found.name}", command)
         answer = await self._started[key].ask(msgspec.msgpack.encode(task))
         told = msgspec.msgpack.decode(answer, type=Told)
         try:

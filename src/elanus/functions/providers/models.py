@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.parse_int import whole_number
-from elanus.base.runtime.interfaces import Compute, Doors
+from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, run_weighed
 from elanus.functions.parameters import Parameters
 from elanus.functions.providers import embedding, rerank
@@ -36,7 +36,7 @@ RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
 
 
 @dataclass(frozen=True, slots=True)
-class _Ground:
+class _ModelContext:
     """What all models stand on. `at_once`: batches of one request that are under way together."""
 
     compute: Compute
@@ -49,7 +49,7 @@ class Embedder:
     """A model that fills one field. `identity` tells it from other models. `ask` is given a batch of texts, and whether
     they are searched for."""
 
-    ground: _Ground
+    context: _ModelContext
     identity: Hashable
     field: FieldSchema
     batch: int
@@ -57,7 +57,7 @@ class Embedder:
 
     async def embed(self, texts: pa.Array, *, are_queries: bool = False) -> Vectors:
         """A vector for each text, as the field stores them. Equal texts are asked for once."""
-        compute = self.ground.compute
+        compute = self.context.compute
         distinct = await run_weighed(compute, BYTE_US * texts.nbytes, pc.dictionary_encode, texts)
         words = distinct.dictionary
         vectors: Vectors = np.empty((len(words), self.field.dimension), NUMPY_DTYPES[self.field.data_type])
@@ -66,7 +66,7 @@ class Embedder:
             part = slice(number * self.batch, (number + 1) * self.batch)
             vectors[part] = await self.ask(words[part].to_pylist(), are_queries)
 
-        await in_turns(-(-len(words) // self.batch), self.ground.at_once, fill)
+        await in_turns(-(-len(words) // self.batch), self.context.at_once, fill)
         if len(words) == len(texts):
             return vectors
         places, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
@@ -75,7 +75,7 @@ class Embedder:
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
         """The same for texts that are searched for. While one is kept, it has the same vector each time."""
-        words, kept = texts.to_pylist(), self.ground.kept
+        words, kept = texts.to_pylist(), self.context.kept
         known = {word: vector for word in words if (vector := kept.find((self.identity, word))) is not None}
         missing = [word for word in dict.fromkeys(words) if word not in known]
         if missing:
@@ -90,7 +90,7 @@ class Embedder:
 class RerankModel:
     """A model that says how well texts answer a query. `ask` is given the query and a batch."""
 
-    ground: _Ground
+    context: _ModelContext
     batch: int
     ask: Callable[[str, list[str]], Awaitable[Scores]]
 
@@ -109,7 +109,7 @@ class RerankModel:
             query, part = parts[number]
             scores[part] = await self.ask(query, texts[part].to_pylist())
 
-        await in_turns(len(parts), self.ground.at_once, fill)
+        await in_turns(len(parts), self.context.at_once, fill)
         return scores
 
 
@@ -117,14 +117,14 @@ class Models:
     """Made once in a process; `within_s` and `calls_max` are those of `ProviderCalls`."""
 
     def __init__(
-        self, doors: Doors, allowance: Allowance | None = None, within_s: float = 30.0, calls_max: int = 8
+        self, runtime: Runtime, allowance: Allowance | None = None, within_s: float = 30.0, calls_max: int = 8
     ) -> None:
-        self._clock = doors.clock
+        self._clock = runtime.clock
         self._allowance = allowance or Allowance()
-        self._calls = ProviderCalls(doors, within_s, calls_max)
-        self._local = LocalModels(doors)
+        self._calls = ProviderCalls(runtime, within_s, calls_max)
+        self._local = LocalModels(runtime)
         # Half of all calls, so that a search finds a way past a large insert.
-        self._there = _Ground(doors.compute, KeptQueries(), max(1, calls_max // 2))
+        self._there = _ModelContext(runtime.compute, KeptQueries(), max(1, calls_max // 2))
         self._here = replace(self._there, at_once=1)
 
     def embedder(self, params: Mapping[str, str], field: FieldSchema) -> Embedder:

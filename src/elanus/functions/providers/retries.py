@@ -18,9 +18,9 @@ import msgspec
 
 from elanus.base.errors import OverloadedError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
-from elanus.functions.providers.http import HttpAnswer, HttpDoor, Post
+from elanus.functions.providers.http import HttpAnswer, HttpListener, Post
 from elanus.model.errors import FunctionUnavailableError, RequestError
 
 T = TypeVar("T")
@@ -67,9 +67,9 @@ class ProviderCalls:
     """`within_s`: the longest wait for an answer; a call is repeated for so long, too. `calls_max`: calls under way at
     once to one origin."""
 
-    def __init__(self, doors: Doors, within_s: float, calls_max: int) -> None:
-        self._doors = doors
-        self._http = HttpDoor(doors.clock, LINES_AT_ONCE * calls_max)
+    def __init__(self, runtime: Runtime, within_s: float, calls_max: int) -> None:
+        self._runtime = runtime
+        self._http = HttpListener(runtime.clock, LINES_AT_ONCE * calls_max)
         self._within_s = within_s
         self._calls_max = calls_max
         self._lines: dict[str, _Line] = {}
@@ -84,13 +84,13 @@ class ProviderCalls:
                 return await self._repeat(provider, line, post, read)
         finally:
             line.users -= 1
-            if not line.users and line.resumes_s <= self._doors.clock.monotonic_s():
+            if not line.users and line.resumes_s <= self._runtime.clock.monotonic_s():
                 self._lines.pop(provider.origin, None)
 
     async def _repeat(self, provider: Provider, line: _Line, post: Post, read: Callable[[bytes], T]) -> T:
-        clock = self._doors.clock
+        clock = self._runtime.clock
         deadline_s = clock.monotonic_s() + self._within_s
-        backoff, tries = Backoff(self._doors.random, PAUSE_S, PAUSE_S_MAX), 0
+        backoff, tries = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX), 0
         while True:
             while (pause_s := line.resumes_s - clock.monotonic_s()) > 0:
                 if line.resumes_s >= deadline_s:

@@ -1,4 +1,4 @@
-"""One step of a beam search over a graph on disk, for several queries at once, and its twin in NumPy.
+"""One step of a beam search over a graph on disk, for several queries at once, and its reference in NumPy.
 
 A walk (Subramanya et al. 2019, "DiskANN", section 3) keeps for each query the `capacity` nearest nodes it knows of, by
 their product-quantised codes, nearest first, ties by node. A step takes the nodes that were just read from disk: each
@@ -90,7 +90,7 @@ def begun(query_count: int, row_count: int, capacity: int, beam: int) -> Walk:
 
 
 def step_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int:
-    """The twin: all that was read at once, then all that is in memory, as long as queries find nothing else."""
+    """The reference: all that was read at once, then all that is in memory, as long as queries find nothing else."""
     ready = np.flatnonzero(walk.frontier_counts)
     while len(ready):
         _advance_numpy(codes, asked, records, walk, ready)

@@ -36,7 +36,7 @@ Nearest = tuple[Floats32, Ints32, Ints64]
 
 
 def nearest_bits_numpy(lists: BitLists, queries: Uints64, wanted: BitsWanted) -> Nearest:
-    """The twin: whole columns at a time."""
+    """The reference: whole columns at a time."""
     scores = np.empty((len(queries), wanted.k), np.float32)
     rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)
     for place, query in enumerate(queries):

@@ -10,11 +10,11 @@ from elanus.base.array_types import Floats32, Uints8
 from elanus.base.jit import kernel
 
 BLOCK_CODES: Final = 1 << 18
-"""Codes that the twin widens at once."""
+"""Codes that the reference widens at once."""
 
 
 def scan_codes_numpy(codes: Uints8, query: Floats32, is_distance: bool) -> Floats32:
-    """The twin: block by block as floats."""
+    """The reference: block by block as floats."""
     out = np.empty(len(codes), np.float32)
     step = max(1, BLOCK_CODES // max(1, codes.shape[1]))
     for start in range(0, len(codes), step):

@@ -1,4 +1,4 @@
-"""Best rows of a sparse query over postings: MaxScore by windows of rows, and its twin in NumPy.
+"""Best rows of a sparse query over postings: MaxScore by windows of rows, and its reference in NumPy.
 
 Every term (a dimension of the query) has a list of rows, ascending, each with a weight; a row's score is the sum over
 terms of query weight times row weight. A list is cut into blocks of `BLOCK` postings whose largest weight is known.
@@ -11,8 +11,8 @@ array that fits the cache; only rows whose sum, with all that the other terms ca
 race. The other lists follow one by one, the strongest first, and after each the rows that cannot win any more leave.
 
 Sums made that way are float32 and only choose. The score that is reported, and that decides, is summed in float64 over
-the terms and rounded once, as the twin does: both give the same bits, but for sums halfway between two float32, which
-compiled code may round the other way. Terms are bounded from above only if query weights and row weights are not
+the terms and rounded once, as the reference does: both give the same bits, but for sums halfway between two float32,
+which compiled code may round the other way. Terms are bounded from above only if query weights and row weights are not
 negative; otherwise `prunes` is False and everything is added up.
 
 Texts are scored by BM25 (`index.bm25`). What a posting adds to a score then depends on the mean length of all texts,
@@ -106,7 +106,7 @@ Best = tuple[Floats32, Ints32]
 
 
 def best_rows_numpy(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -> Best:
-    """The twin: all products added up, term by term."""
+    """The reference: all products added up, term by term."""
     sums, touched = np.zeros(lists.row_count), np.zeros(lists.row_count, np.bool_)
     for start, stop, worth in zip(terms.starts, terms.stops, terms.worth, strict=True):
         rows = lists.rows[start:stop]

@@ -40,7 +40,7 @@ class Shape(NamedTuple):
 
 
 def link_numpy(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks: Ints32) -> Ints32:
-    """The twin of `link`."""
+    """The reference of `link`."""
     out = np.full((len(batch), shape.degree), -1, np.int32)
     for place, point in enumerate(batch):
         nodes, distances = _expanded_numpy(points, graph, shape, int(point))
@@ -91,7 +91,7 @@ def _thinned_numpy(points: Floats32, shape: Shape, nodes: Ints32, distances: Flo
 
 
 def link_back_numpy(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, edges: Ints32) -> int:
-    """The twin of `link_back`."""
+    """The reference of `link_back`."""
     for place in range(len(bounds) - 1):
         begin, end = int(bounds[place]), int(bounds[place + 1])
         target = int(edges[begin, 0])
@@ -106,7 +106,7 @@ def link_back_numpy(points: Floats32, graph: Adjacency, shape: Shape, bounds: In
 
 
 def thin_numpy(points: Floats32, graph: Adjacency, shape: Shape, begin: int, end: int) -> int:
-    """The twin of `thin`."""
+    """The reference of `thin`."""
     thinned = 0
     for point in range(begin, end):
         nodes = graph.neighbours[point, : graph.degrees[point]]

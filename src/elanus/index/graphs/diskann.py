@@ -3,7 +3,7 @@ billion-point nearest neighbor search on a single node").
 
 A search walks the graph (`compiled.beam`) by distances from codes, and reads from disk, `beam_width_ratio` nodes at a
 time, only the nodes it passes through; each is scored from its own vector, so that what it returns is exact. The reads
-are ours: pieces of whole sectors through `doors.ReadFile`, counted there. Memory holds the codes, and copies of the
+are ours: pieces of whole sectors through `runtime.ReadFile`, counted there. Memory holds the codes, and copies of the
 nodes nearest the entry, which every search passes; both have a budget, a share of the vectors' bytes, and neither
 grows. The file's other sections are mapped.
 

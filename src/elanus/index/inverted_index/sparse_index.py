@@ -60,7 +60,7 @@ CODE_NS: Final = 0.12
 LOOKED_UP_NS: Final = 60.0
 PLAIN_FACTOR: Final = 8
 """Cost of one query; for each row of the column and 1000 terms; for each posting of its terms, or for each row of the
-column where a term is dense; for each row and term where rows are looked up; how much more it is by the twin."""
+column where a term is dense; for each row and term where rows are looked up; how much more it is by the reference."""
 
 
 class TermLists(NamedTuple):
@@ -255,7 +255,7 @@ class PostingsIndex(CompleteIndex):
                 bounds = lists._replace(steps=lists.steps * growth, weights=lists.weights * growth)
         terms = Terms(*bounds, lists.weights, *scoring.saturation, ratio=scoring.ratio, prunes=prunes)
         has_negative = self._is_negative or (lists.weights < 0).any()
-        scores, rows = (best_rows.twin if has_negative else best_rows.soon)(self._lists, terms, wanted)
+        scores, rows = (best_rows.reference if has_negative else best_rows.soon)(self._lists, terms, wanted)
         return scores, rows.astype(np.int64)
 
     def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: Scoring) -> tuple[Floats, Rows]:

@@ -9,7 +9,7 @@ from itertools import count
 import msgspec
 
 from elanus.base.runtime.bounded_gather import side_by_side
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import CollectionMoment
 from elanus.meta.records import Collection, LoadRecord
 from elanus.model.channel import ORIGIN, Position
@@ -45,8 +45,8 @@ def ids_of(one: CollectionMoment) -> int:
 class Moving:
     """See the module's head."""
 
-    def __init__(self, doors: Doors, carrier: Carrier, draft: RestoreDraft, timestamp: int) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, carrier: Carrier, draft: RestoreDraft, timestamp: int) -> None:
+        self._runtime = runtime
         self._carrier = carrier
         self._draft = draft
         self._timestamp = timestamp
@@ -106,7 +106,7 @@ class Moving:
                 ORIGIN,
                 self._draft.token,
             )
-            moved = await adopted(self._doors, self._carrier, entry, origin, place, index_ids)
+            moved = await adopted(self._runtime, self._carrier, entry, origin, place, index_ids)
             self.moved_segments += 1
             if moved is not None:
                 segments[number] = moved
@@ -134,18 +134,18 @@ class Moving:
 class Copying:
     """Copies files of a place to a store; implements `adoption.Carrier`."""
 
-    def __init__(self, doors: Doors, source: Place, objects: ObjectStore) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, source: Place, objects: ObjectStore) -> None:
+        self._runtime = runtime
         self._source = source
         self._objects = objects
 
     async def read(self, file: FileRef) -> bytes:
-        return await read_verified(self._doors, self._source.objects, self._source.at(file))
+        return await read_verified(self._runtime, self._source.objects, self._source.at(file))
 
     async def write(self, key: str, data: Content) -> FileRef:
-        return await write_file(self._doors, self._objects, key, data)
+        return await write_file(self._runtime, self._objects, key, data)
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
-        data = await map_verified(self._doors, self._source.objects, self._source.at(file))
+        data = await map_verified(self._runtime, self._source.objects, self._source.at(file))
         await self._objects.put(key, data)
         return msgspec.structs.replace(file, key=key)

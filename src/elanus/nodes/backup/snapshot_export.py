@@ -13,7 +13,7 @@ import msgspec
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.bounded_gather import side_by_side
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import BACKUP_ENDING, BACKUPS_PREFIX, Moment, decode_moment, encode_moment
 from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef
@@ -47,8 +47,8 @@ def split_address(file: str) -> tuple[str, str]:
 class Export:
     """Copies the files of a moment to a place, and then what describes them. What is there already stays."""
 
-    def __init__(self, doors: Doors, objects: ObjectStore, place: Place) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, objects: ObjectStore, place: Place) -> None:
+        self._runtime = runtime
         self._objects = objects
         self._place = place
         self._large = asyncio.Lock()
@@ -66,7 +66,7 @@ class Export:
         async with self._large if file.size_bytes > LARGE_BYTES else nullcontext():
             there = await self._place.objects.stat(target.key)
             if there is None or there.size_bytes != file.size_bytes:
-                data = await map_verified(self._doors, self._objects, file)
+                data = await map_verified(self._runtime, self._objects, file)
                 await self._place.objects.put(target.key, data)
         copied()
 

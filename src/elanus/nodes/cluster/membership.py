@@ -19,7 +19,7 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError, FencedError, ReplyLostError, UnavailableError, if_possible
 from elanus.base.runtime.futures import open_outcome, settle, settle_by
-from elanus.base.runtime.interfaces import Doors, Tasks
+from elanus.base.runtime.interfaces import Runtime, Tasks
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
@@ -94,8 +94,8 @@ class Peers:
 class Membership:
     """Keeps a `Peers` up to date from the meta store."""
 
-    def __init__(self, doors: Doors, meta: MetaStore, transport: Transport) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, meta: MetaStore, transport: Transport) -> None:
+        self._runtime = runtime
         self._meta = meta
         self._transport = transport
         self._nodes: dict[str, dict[int, Any]] = {role: {} for role in PROTOCOLS}
@@ -113,11 +113,11 @@ class Membership:
 
     async def start(self) -> None:
         """Follow the list from now on; returns when it was read."""
-        self._doors.tasks.spawn(self._follow(), name="follow nodes")
+        self._runtime.tasks.spawn(self._follow(), name="follow nodes")
         await self._listed.wait()
 
     async def _follow(self) -> None:
-        async for step in follow(self._doors.clock, self._meta, NODES):
+        async for step in follow(self._runtime.clock, self._meta, NODES):
             if isinstance(step, Snapshot):
                 present = {item.key: item.value for item in step.items}
                 for record in [one for one in self._records.values() if one.key not in present]:
@@ -158,12 +158,12 @@ def _id_of(key: str) -> int:
 class Registration:
     """A node's announcement, kept up while the process lives."""
 
-    def __init__(self, doors: Doors, meta: MetaStore, record: NodeRecord, lease_s: float = LEASE_S) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, meta: MetaStore, record: NodeRecord, lease_s: float = LEASE_S) -> None:
+        self._runtime = runtime
         self._meta = meta
         self._lease_s = lease_s
         self._lease = 0
-        self._keeping = Loop(doors, "lease of this node", self._keep, Pace(lease_s / 3, RETRY_S, lease_s / 3))
+        self._keeping = Loop(runtime, "lease of this node", self._keep, Pace(lease_s / 3, RETRY_S, lease_s / 3))
         self.record = record
 
     async def start(self) -> None:
@@ -208,10 +208,10 @@ class Registration:
             except ElanusError as error:
                 if error.action not in (Action.RETRY, Action.UNKNOWN, Action.FENCED):
                     raise
-            await self._doors.clock.sleep(RETRY_S)
+            await self._runtime.clock.sleep(RETRY_S)
 
 
-async def draw_node_id(doors: Doors, meta: MetaStore) -> int:
+async def draw_node_id(runtime: Runtime, meta: MetaStore) -> int:
     """An id that no node ever had. UnavailableError when the meta store cannot be asked."""
     for _ in range(ID_ATTEMPTS_MAX):
         old = await fetch(meta, NodeIdBound, NODE_ID_BOUND)
@@ -221,7 +221,7 @@ async def draw_node_id(doors: Doors, meta: MetaStore) -> int:
         except ElanusError as error:
             if isinstance(error, FencedError) or error.action not in (Action.RETRY, Action.UNKNOWN):
                 raise
-            await doors.clock.sleep(RETRY_S * doors.random.uniform())
+            await runtime.clock.sleep(RETRY_S * runtime.random.uniform())
             continue
         return drawn.value
     raise UnavailableError("no node id could be drawn")

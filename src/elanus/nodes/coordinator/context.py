@@ -1,11 +1,11 @@
-"""What every part of a coordinator is given: the doors, the stores, and the right under which it writes."""
+"""What every part of a coordinator is given: the runtime, the stores, and the right under which it writes."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Final
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.meta.manifests import Manifests, RecentHeads
 from elanus.meta.store import MetaStore
@@ -17,12 +17,12 @@ NOT_ELECTED: Final = coordinator_of_lead(0)
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class CoordinatorContext:
     """Of one coordinator process. `places`: where snapshots may go and come from. `right`: under which it writes files
     while it is the active coordinator, as their names tell; `NOT_ELECTED` before."""
 
     node_id: int
-    doors: Doors
+    runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
     events: Events
@@ -33,8 +33,8 @@ class Surroundings:
     @property
     def manifests(self) -> Manifests:
         """Reads and commits of shard manifests."""
-        return Manifests(self.doors, self.meta, self.objects, self.right, self.recent_heads)
+        return Manifests(self.runtime, self.meta, self.objects, self.right, self.recent_heads)
 
     def token(self) -> str:
         """A fresh token for files that this coordinator may commit."""
-        return self.right.token(self.doors.random.token())
+        return self.right.token(self.runtime.random.token())

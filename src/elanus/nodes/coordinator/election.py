@@ -25,7 +25,7 @@ from elanus.meta.manifests import RecentHeads
 from elanus.meta.records import ELECTION, Election
 from elanus.meta.store import NO_LEASE, Delete, LeaseGoneError
 from elanus.nodes.coordinator.allocators import IdAllocator
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.objects.paths import coordinator_of_lead
 
 RETRY_S: Final = 0.5
@@ -36,7 +36,7 @@ class Candidate:
     """A process that wants to be the active coordinator. `lease_s` 0: it is the only one there can be. `has_led`: it
     was, and the nodes go on with what they were told then."""
 
-    ground: Surroundings
+    context: CoordinatorContext
     address: str = ""
     lease_s: float = 0.0
     has_led: bool = False
@@ -50,9 +50,9 @@ class Lead:
         self._candidate = candidate
         self._lease = NO_LEASE
         self._lost = asyncio.Event()
-        self._scope = TaskScope(candidate.ground.doors.tasks, self.lose)
+        self._scope = TaskScope(candidate.context.runtime.tasks, self.lose)
         self.term = 0
-        self.ground = replace(candidate.ground, doors=replace(candidate.ground.doors, tasks=self._scope))
+        self.context = replace(candidate.context, runtime=replace(candidate.context.runtime, tasks=self._scope))
         """For the elected coordinator. Tasks started through it end with the lead, whose number is in `right` and so
         in the names of the files that it writes."""
 
@@ -63,9 +63,9 @@ class Lead:
 
     async def win(self) -> None:
         """Wait while another coordinator is active, then be elected."""
-        ground = self._candidate.ground
+        context = self._candidate.context
         if not self._candidate.lease_s:
-            await ground.meta.transact((), (Delete(ELECTION),))
+            await context.meta.transact((), (Delete(ELECTION),))
         while not self.term:
             try:
                 term = await self._try()
@@ -76,36 +76,36 @@ class Lead:
                     raise
                 self._lease = NO_LEASE
             if not self.term:
-                await ground.doors.clock.sleep(min(RETRY_S, self._candidate.lease_s / 4 or RETRY_S))
+                await context.runtime.clock.sleep(min(RETRY_S, self._candidate.lease_s / 4 or RETRY_S))
         if self._lease:
             every_s = self._candidate.lease_s / 3
-            Loop(self.ground.doors, "election lease", self._keep, Pace(every_s, every_s / 4, every_s)).start()
+            Loop(self.context.runtime, "election lease", self._keep, Pace(every_s, every_s / 4, every_s)).start()
 
     async def _try(self) -> int:
         """One attempt: the term, or 0 while another coordinator is active."""
         candidate = self._candidate
-        meta = candidate.ground.meta
+        meta = candidate.context.meta
         if candidate.lease_s and not self._lease:
             self._lease = await meta.grant(candidate.lease_s)
         elif self._lease:
             await meta.keep_alive(self._lease)
         elif not candidate.lease_s:  # An attempt that failed later may have left its own record.
             await meta.transact((), (Delete(ELECTION),))
-        candidacy = create(Election(node_id=candidate.ground.node_id, address=candidate.address), self._lease)
+        candidacy = create(Election(node_id=candidate.context.node_id, address=candidate.address), self._lease)
         outcome = await meta.transact(candidacy.compares, candidacy.operations)
         return outcome.revision if outcome.succeeded else 0
 
     async def _take(self, term: int) -> None:
         """Give the lead a number, for the names of files. Numbers rise for as long as the store exists; election
         terms begin anew where it is moved to another etcd."""
-        ground = self.ground
-        number = (await IdAllocator(ground.meta, ground.doors.clock, elected(term)).allocate(1)).first
-        self.ground = replace(ground, right=coordinator_of_lead(number), recent_heads=RecentHeads())
+        context = self.context
+        number = (await IdAllocator(context.meta, context.runtime.clock, elected(term)).allocate(1)).first
+        self.context = replace(context, right=coordinator_of_lead(number), recent_heads=RecentHeads())
         self.term = term
 
     async def _keep(self) -> None:
         try:
-            await self._candidate.ground.meta.keep_alive(self._lease)
+            await self._candidate.context.meta.keep_alive(self._lease)
         except LeaseGoneError:
             self.lose()
 
@@ -122,7 +122,7 @@ class Lead:
         await self._scope.end()
         if self._lease:
             with if_possible():
-                await self._candidate.ground.meta.revoke(self._lease)
+                await self._candidate.context.meta.revoke(self._lease)
 
 
 class ElectedRole(Protocol):
@@ -155,13 +155,13 @@ async def stand_for_ever(candidate: Candidate, role: ElectedRole, ended: Callabl
                 lead.lose()
 
         try:
-            lead.ground.doors.tasks.spawn(take_over(), name="take over")
+            lead.context.runtime.tasks.spawn(take_over(), name="take over")
             await lead.wait_lost()
         finally:
             role.step_down()
             await lead.leave()
         ended(reasons[0])
-        await candidate.ground.doors.clock.sleep(RETRY_S)
+        await candidate.context.runtime.clock.sleep(RETRY_S)
 
 
 class SoleLead:
@@ -179,7 +179,7 @@ class SoleLead:
         """Be elected, and return when everything is served; raises what keeps it from that."""
         await self._lead.win()
         await self._role.take_over(self._lead)
-        self._renewal = self._candidate.ground.doors.tasks.spawn(self._renew(), name="lead")
+        self._renewal = self._candidate.context.runtime.tasks.spawn(self._renew(), name="lead")
 
     async def _renew(self) -> None:
         await self._lead.wait_lost()

@@ -86,33 +86,33 @@ class Leader:
     """An elected coordinator's state and loops."""
 
     def __init__(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> None:
-        ground = lead.ground
-        self.ground = ground
+        context = lead.context
+        self.context = context
         self.peers = peers
         self.term = lead.term
         self.guard = elected(self.term)
         self._adopts = limits.adopts or lead.is_renewed
         names = tuple(pchannel_name(number) for number in range(limits.pchannel_count))
-        self.channels = Channels(ground, peers, self.term, names, self._adopts)
-        self.catalog = Catalog(ground.meta)
-        self.oracle = TimestampOracle(ground.meta, ground.doors.clock, self.guard)
-        self.ids = IdAllocator(ground.meta, ground.doors.clock, self.guard)
-        self.snapshots = CatalogSnapshots(ground, self.ids, self.guard)
-        self.definitions = DefinitionLog(ground, self.ids, self.snapshots, self.channels, names[0], self.term)
-        self.node_groups = GroupKeeper(ground, self.catalog, peers, self.guard)
-        self.placement = Placement(ground, self.catalog, self.channels, peers, self.node_groups, self.term)
-        self.collector = Collector(ground, self.guard, self.channels.open_term)
-        workers = Workers(ground, peers, self.collector.give_up)
-        self.background = Background(ground, self.catalog, self.placement, self.ids, workers, limits.background)
-        self.imports = Imports(ground, self.catalog, self.placement, self.ids, workers, limits.background)
-        self.ddl = ShardDdl(ground, self.catalog, self.guard, self.channels, self.definitions, self.term)
-        self.disk_quotas = DiskQuotas(ground, self.catalog, self.placement, limits.storage, self.invalidate)
-        self.keeping = Keeping(ground, self.guard, self.collector, self.definitions, self.mark)
+        self.channels = Channels(context, peers, self.term, names, self._adopts)
+        self.catalog = Catalog(context.meta)
+        self.oracle = TimestampOracle(context.meta, context.runtime.clock, self.guard)
+        self.ids = IdAllocator(context.meta, context.runtime.clock, self.guard)
+        self.snapshots = CatalogSnapshots(context, self.ids, self.guard)
+        self.definitions = DefinitionLog(context, self.ids, self.snapshots, self.channels, names[0], self.term)
+        self.node_groups = GroupKeeper(context, self.catalog, peers, self.guard)
+        self.placement = Placement(context, self.catalog, self.channels, peers, self.node_groups, self.term)
+        self.collector = Collector(context, self.guard, self.channels.open_term)
+        workers = Workers(context, peers, self.collector.give_up)
+        self.background = Background(context, self.catalog, self.placement, self.ids, workers, limits.background)
+        self.imports = Imports(context, self.catalog, self.placement, self.ids, workers, limits.background)
+        self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.definitions, self.term)
+        self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.invalidate)
+        self.keeping = Keeping(context, self.guard, self.collector, self.definitions, self.mark)
         self._wanted: dict[int, None] = {}
         self._placing: set[int] = set()
         self._unsettled: dict[int, _Unsettled] = {}
-        self._placement_loop = Loop(ground.doors, "placement", self._place_wanted, Pace(), ground.events)
-        self._listed_s = ground.doors.clock.monotonic_s()
+        self._placement_loop = Loop(context.runtime, "placement", self._place_wanted, Pace(), context.events)
+        self._listed_s = context.runtime.clock.monotonic_s()
         self._no_dropped_left = False
         self._locks: dict[int, asyncio.Lock] = {}
         self._shown: dict[int, tuple[tuple[int, ...], ...]] = {}
@@ -121,7 +121,7 @@ class Leader:
     @property
     def tasks(self) -> Tasks:
         """Those of this lead; they end with it."""
-        return self.ground.doors.tasks
+        return self.context.runtime.tasks
 
     def give_up(self) -> None:
         """Let the next coordinator read the catalog anew: nobody here knows what it is."""
@@ -154,10 +154,10 @@ class Leader:
         self.background.start()
         await self.imports.start()
         self.disk_quotas.start()
-        self.ground.doors.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
+        self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
         self._placement_loop.start()
         if self._adopts:
-            Loop(self.ground.doors, "tidying", self._tidy, Pace(TIDY_S), self.ground.events).start(at_once=True)
+            Loop(self.context.runtime, "tidying", self._tidy, Pace(TIDY_S), self.context.events).start(at_once=True)
         self._mark_all()
         self._leave = self.peers.changes.subscribe(self._mark_all)
 
@@ -172,14 +172,14 @@ class Leader:
         """Return if the catalog known here is the newest, on fresh evidence of the lead; for answers that nothing is to
         do. One who was deposed and has not noticed would say that a partition is gone which its successor has made."""
         try:
-            await check_guards(self.ground.meta, (self.guard,))
+            await check_guards(self.context.meta, (self.guard,))
         except FencedError as error:
             raise NotLeadingError("another coordinator leads") from error
 
     async def _ensure_default_database(self) -> None:
         if DEFAULT_DATABASE not in self.catalog.databases:
             default = Database(database_id=DEFAULT_DATABASE_ID, name=DEFAULT_DATABASE, created_timestamp=0)
-            await run(self.ground.meta, create(default), (self.guard,))
+            await run(self.context.meta, create(default), (self.guard,))
             await self.catalog.refresh()
 
     # --- following --------------------------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class Leader:
 
     async def _follow_pointers(self) -> None:
         seen: dict[str, int] = {}
-        async for step in follow(self.ground.doors.clock, self.ground.meta, SHARDS):
+        async for step in follow(self.context.runtime.clock, self.context.meta, SHARDS):
             if isinstance(step, Snapshot):
                 there = {item.key: item for item in step.items}
                 events: dict[str, Item | None] = {**dict.fromkeys(seen), **there}
@@ -227,10 +227,10 @@ class Leader:
             for key, item in events.items():
                 if item is None:
                     seen.pop(key, None)
-                    self.ground.recent_heads.gone(key.removeprefix(SHARDS))
+                    self.context.recent_heads.gone(key.removeprefix(SHARDS))
                 elif seen.get(key) != item.mod_revision:
                     seen[key] = item.mod_revision
-                    self.ground.recent_heads.moved(key.removeprefix(SHARDS), item.mod_revision)
+                    self.context.recent_heads.moved(key.removeprefix(SHARDS), item.mod_revision)
                     self.mark(stored(ShardPointer, item).record.collection_id)
 
     async def _place_wanted(self) -> None:
@@ -241,7 +241,7 @@ class Leader:
             collection_id = idle[0]
             del self._wanted[collection_id]
             self._placing.add(collection_id)
-            self.ground.doors.tasks.spawn(self._place(collection_id), name="placement turn")
+            self.context.runtime.tasks.spawn(self._place(collection_id), name="placement turn")
 
     async def _place(self, collection_id: int) -> None:
         try:
@@ -253,12 +253,12 @@ class Leader:
 
     async def _tidy(self) -> None:
         """Let go of what those have left behind who died, slept or gave up."""
-        ground = self.ground
-        if ground.doors.clock.monotonic_s() - self._listed_s >= LOOK_AGAIN_S:
-            self._listed_s, self._no_dropped_left = ground.doors.clock.monotonic_s(), False
+        context = self.context
+        if context.runtime.clock.monotonic_s() - self._listed_s >= LOOK_AGAIN_S:
+            self._listed_s, self._no_dropped_left = context.runtime.clock.monotonic_s(), False
             for pchannel in self.pchannels:
                 self._channel_opened(pchannel)
-        await collect_expired(ground.doors, ground.objects)
+        await collect_expired(context.runtime, context.objects)
         await self.placement.release_strangers()
         self._no_dropped_left = self._no_dropped_left or await self.collector.collect_dropped()
 
@@ -300,18 +300,18 @@ class Leader:
         if settled and collection_id not in self._unsettled:
             return
         known = self._unsettled.setdefault(
-            collection_id, _Unsettled(Backoff(self.ground.doors.random, SETTLE_S, SETTLE_S_MAX))
+            collection_id, _Unsettled(Backoff(self.context.runtime.random, SETTLE_S, SETTLE_S_MAX))
         )
         if trouble and trouble != known.trouble:
-            self.ground.events.warning("placement.failed", collection=collection_id, error=trouble)
+            self.context.events.warning("placement.failed", collection=collection_id, error=trouble)
         elif settled and known.trouble:
-            self.ground.events.info("placement.mended", collection=collection_id)
+            self.context.events.info("placement.mended", collection=collection_id)
         known.trouble = trouble
         if settled:
             del self._unsettled[collection_id]
         elif not known.waits:
             known.waits = True
-            self.ground.doors.tasks.spawn(self._again(collection_id, known, pause_s), name="placement retry")
+            self.context.runtime.tasks.spawn(self._again(collection_id, known, pause_s), name="placement retry")
 
     async def _collect(self, collection: Collection) -> bool:
         number = collection.collection_id
@@ -342,7 +342,7 @@ class Leader:
         return copies
 
     async def _again(self, collection_id: int, unsettled: _Unsettled, pause_s: float) -> None:
-        await self.ground.doors.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
+        await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))
         unsettled.waits = False
         self._wanted[collection_id] = None
         self._placement_loop.wake()
@@ -354,4 +354,4 @@ class Leader:
             try:
                 await proxy.invalidate(collection_id)
             except (UnavailableError, ReplyLostError) as error:
-                self.ground.events.info("proxy.not_told", error=error.message)
+                self.context.events.info("proxy.not_told", error=error.message)

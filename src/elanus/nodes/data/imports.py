@@ -19,7 +19,7 @@ from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.runtime.futures import gather_all
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.columns import Batch, Column, concatenate
@@ -60,7 +60,7 @@ class Importer:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         objects: ObjectStore,
         services: Services,
         memory: TaskMemory,
@@ -68,7 +68,7 @@ class Importer:
         threads: int,
     ) -> None:
         """`memory_bytes_max`: of the process; 0 where nobody knows."""
-        self._doors = doors
+        self._runtime = runtime
         self._objects = objects
         self._services = services
         self._memory = memory
@@ -79,7 +79,7 @@ class Importer:
     async def survey(self, files: Sequence[str]) -> ImportSurvey:
         """What the files hold at most. ImportFailedError when one is missing or is not what its name says."""
         mapped = await self._mapped(files)
-        rows = await self._doors.compute.run_io(row_count_max, mapped)
+        rows = await self._runtime.compute.run_io(row_count_max, mapped)
         return ImportSurvey(sum(map(len, mapped.values())), rows)
 
     async def _mapped(self, files: Sequence[str]) -> Mapping[str, memoryview]:
@@ -99,10 +99,10 @@ class Importer:
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
         async with self._memory.promised(int(COPIES * buffer_bytes) + self._readers * PIECES_BYTES):
             files = await self._mapped(task.files)
-            found = await _Intake(self._doors, self._objects, self._services, task).run(
+            found = await _Intake(self._runtime, self._objects, self._services, task).run(
                 files, buffer_bytes, self._readers
             )
-            await self._doors.compute.run_io(release_memory)
+            await self._runtime.compute.run_io(release_memory)
             return found
 
 
@@ -122,8 +122,8 @@ class _Waiting:
 class _Intake:
     """One task under way."""
 
-    def __init__(self, doors: Doors, objects: ObjectStore, services: Services, task: ImportTask) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, objects: ObjectStore, services: Services, task: ImportTask) -> None:
+        self._runtime = runtime
         self._objects = objects
         self._task = task
         self._rules = RowRules(task.schema, task.properties)
@@ -165,11 +165,11 @@ class _Intake:
     async def _fill(self, pieces: Iterator[FilePiece], buffer_bytes: int) -> None:
         """Read until so much waits, or to the end."""
         while sum(one.size_bytes for one in self._waiting.values()) < buffer_bytes:
-            batch = await self._doors.compute.run_background(self._next_batch, pieces)
+            batch = await self._runtime.compute.run_background(self._next_batch, pieces)
             if batch is None:
                 return
             whole = await self._functions.completed(batch)
-            await self._doors.compute.run_background(self._deal_out, whole)
+            await self._runtime.compute.run_background(self._deal_out, whole)
 
     def _next_batch(self, pieces: Iterator[FilePiece]) -> Batch | None:
         """The next rows, as an insert would hold them; None after the last."""
@@ -223,9 +223,9 @@ class _Intake:
             self._task.collection_id, shard.vchannel, self._end_id, share[1], shard.deletes_through, self._task.token
         )
         primary = self._rules.primary.field_id
-        data = await self._doors.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
+        data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
         batches.clear()  # what was copied takes memory no longer
-        entry = await write_segment(self._doors, self._objects, data, self._task.schema, place)
+        entry = await write_segment(self._runtime, self._objects, data, self._task.schema, place)
         if kind_of(self._task.files) in USED_IN_PLACE:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry))
@@ -236,7 +236,7 @@ class _Intake:
         try:
             for file in entry.vectors.values():
                 if self._objects.local_path(file.key) is not None:
-                    await map_verified(self._doors, self._objects, file)
+                    await map_verified(self._runtime, self._objects, file)
         except CorruptedError:
             raise ImportFailedError(f"{', '.join(self._task.files)} changed while it was imported") from None
 

@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import check
 from elanus.base.process.malloc_tuning import release_memory
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.index.columns.vector_arrays import MultiVectors
@@ -53,7 +53,7 @@ class DataNode:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         objects: ObjectStore,
         threads: int,
         memory_share: Callable[[], float] = float,
@@ -62,13 +62,13 @@ class DataNode:
     ) -> None:
         """`memory_share`: how much of `memory_bytes_max` the process holds; 0 for no limit. `services`: for functions
         of rows that are imported or merged."""
-        self._doors = doors
-        self._services = services or Services(doors)
+        self._runtime = runtime
+        self._services = services or Services(runtime)
         self._objects = objects
         self._threads = threads
         self._long, self._short = asyncio.Semaphore(1), asyncio.Semaphore(1)
-        self._memory = TaskMemory(doors.clock, memory_share, memory_bytes_max)
-        self._importer = Importer(doors, objects, self._services, self._memory, memory_bytes_max, threads)
+        self._memory = TaskMemory(runtime.clock, memory_share, memory_bytes_max)
+        self._importer = Importer(runtime, objects, self._services, self._memory, memory_bytes_max, threads)
 
     def _slot(self, estimated_s: float) -> asyncio.Semaphore:
         return self._short if is_short(estimated_s) else self._long
@@ -88,9 +88,9 @@ class DataNode:
                 parts = await self._scalar_parts(task, field)
             folder = paths.folder_of(task.entry.scalars.key)
             key = paths.index(folder, task.definition.index_id, task.token, resolved.index_type)
-            ref = await write_file(self._doors, self._objects, key, list(parts))
+            ref = await write_file(self._runtime, self._objects, key, list(parts))
             del parts
-            await self._doors.compute.run_io(release_memory)
+            await self._runtime.compute.run_io(release_memory)
         return IndexFile(
             index_id=task.definition.index_id,
             field_id=field.field_id,
@@ -111,32 +111,34 @@ class DataNode:
             vectors, given = await self._own_vectors(file)
         else:
             vectors, given = await self._stored_vectors(file, field)
-        parts = await self._doors.compute.run_background(build, resolved, vectors, self._threads, given)
+        parts = await self._runtime.compute.run_background(build, resolved, vectors, self._threads, given)
         if isinstance(vectors, MultiVectors):
             given = vectors.given
         return parts, given is not None
 
     async def _own_vectors(self, file: FileRef) -> tuple[OwnVectors, Mask | None]:
         """And which of them are given. They are in memory once, and leave it as part of the index."""
-        own = await read_own(self._doors, self._objects, file)
+        own = await read_own(self._runtime, self._objects, file)
         column = open_vectors(own.data, file.key)
         return _own_part(own, np.asarray(column.values)), column.valid
 
     async def _stored_vectors(self, file: FileRef, field: FieldSchema) -> tuple[Values | MultiVectors, Mask | None]:
         """And which of them are given."""
-        data = await map_verified(self._doors, self._objects, file)
+        data = await map_verified(self._runtime, self._objects, file)
         column = open_vectors(data, file.key)
         return _indexable(column.values, field), column.valid
 
     async def _scalar_parts(self, task: BuildTask, field: FieldSchema) -> Sequence[memoryview]:
         if counting_part(task.schema, field) is not None:  # other files may tell what it holds
-            segment = await open_segment(self._doors, self._objects, task.entry, task.schema)
-            return await self._doors.compute.run_background(
+            segment = await open_segment(self._runtime, self._objects, task.entry, task.schema)
+            return await self._runtime.compute.run_background(
                 lambda: build_scalar(task.definition, field, segment.column(field.field_id))
             )
         file = task.entry.scalars
-        data = await map_verified(self._doors, self._objects, file)
-        texts = [await read_texts(self._doors, self._objects, one) for one in task.entry.texts.get(field.field_id, ())]
+        data = await map_verified(self._runtime, self._objects, file)
+        texts = [
+            await read_texts(self._runtime, self._objects, one) for one in task.entry.texts.get(field.field_id, ())
+        ]
 
         def made() -> Sequence[memoryview]:
             scalars = ScalarFile(data, file.key)
@@ -146,7 +148,7 @@ class DataNode:
                 column = PlacedTexts(texts, column)
             return build_scalar(task.definition, field, column)
 
-        return await self._doors.compute.run_background(made)
+        return await self._runtime.compute.run_background(made)
 
     async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey:
         return await self._importer.survey(files)
@@ -161,14 +163,14 @@ class DataNode:
         async with self._slot(merge_s(inputs)), self._memory.promised(wanted):
             parts = [await self._open_input(task, segment_id) for segment_id in task.inputs]
             through = min(part.deletes_through for part in parts)
-            merged = await self._doors.compute.run_background(
+            merged = await self._runtime.compute.run_background(
                 merged_rows, parts, task.schema, task.purge_before, task.expire_before, task.expiry
             )
             partition_id = parts[0].entry.partition_id
             del parts
             entries = () if merged is None else await self._write(task, merged, partition_id, through)
             del merged
-            await self._doors.compute.run_io(release_memory)
+            await self._runtime.compute.run_io(release_memory)
             return entries
 
     async def _write(
@@ -177,17 +179,17 @@ class DataNode:
         """One segment after the other, so that only one is in memory."""
         shares: Sequence[Share] = [Share()]
         if len(task.output_ids) > 1 or task.clustered_by:
-            shares = await self._doors.compute.run_background(shares_of, task, merged)
+            shares = await self._runtime.compute.run_background(shares_of, task, merged)
         entries: list[SegmentEntry] = []
         for output_id, share in zip(task.output_ids, shares, strict=False):
             place = SegmentPlace(
                 task.collection_id, task.manifest.vchannel, output_id, partition_id, through, task.token
             )
-            data = await self._doors.compute.run_background(merged.copied, share.places)
+            data = await self._runtime.compute.run_background(merged.copied, share.places)
             if task.schema.functions:
                 filled = await SchemaFunctions(task.schema, self._services).refilled(data.batch)
                 data = replace(data, batch=filled)
-            entry = await write_segment(self._doors, self._objects, data, task.schema, place)
+            entry = await write_segment(self._runtime, self._objects, data, task.schema, place)
             del data
             entries.append(share.noted(entry, task.clustered_by))
         return tuple(entries)
@@ -198,8 +200,8 @@ class DataNode:
         check(entry is not None, f"segment {segment_id} is not in the task's manifest")
         assert entry is not None
         reads_texts = _lacks_outputs(entry, task.schema)
-        segment = await open_segment(self._doors, self._objects, entry, task.schema, reads_texts=reads_texts)
-        await fold_deletes(self._doors, self._objects, segment, task.manifest)
+        segment = await open_segment(self._runtime, self._objects, entry, task.schema, reads_texts=reads_texts)
+        await fold_deletes(self._runtime, self._objects, segment, task.manifest)
         return segment
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar, cast
 import numpy as np
 
 from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError, if_possible
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.columns import Column
 from elanus.model.reads import Found, Hits
 from elanus.model.segment import FileRef
@@ -41,7 +41,7 @@ SPILLING: Final[tuple[type, ...]] = (Streaming, Query)
 class Spills:
     """`reply_bytes_max`: what a result may hold that is sent as it is. `ttl_s`: how long one is kept for its reader."""
 
-    doors: Doors
+    runtime: Runtime
     objects: ObjectStore
     reply_bytes_max: int
     ttl_s: float
@@ -55,11 +55,11 @@ class Spills:
         return await _each(results, lambda one: one.nbytes * len(results) > self.reply_bytes_max, self._spilled)
 
     async def _spilled(self, result: R) -> R:
-        data = await self.doors.compute.run_io(encode, result)
-        expires_ms = self.doors.clock.now_ms() + int(1000 * self.ttl_s)
-        key = paths.spill(expires_ms, self.doors.random.token())
+        data = await self.runtime.compute.run_io(encode, result)
+        expires_ms = self.runtime.clock.now_ms() + int(1000 * self.ttl_s)
+        key = paths.spill(expires_ms, self.runtime.random.token())
         try:
-            return _replaced(result, await write_file(self.doors, self.objects, key, data))
+            return _replaced(result, await write_file(self.runtime, self.objects, key, data))
         except StorageError as error:
             raise UnavailableError(f"a result of {len(data)} bytes could not be spilled: {error.message}") from error
 
@@ -68,11 +68,11 @@ class Spills:
         if result.spilled is None:
             return result
         try:
-            data = await read_verified(self.doors, self.objects, result.spilled)
+            data = await read_verified(self.runtime, self.objects, result.spilled)
         except (ObjectNotFoundError, StorageError) as error:
             raise ReplyLostError(f"a spilled result was not to be had: {error.message}") from error
-        self.doors.tasks.spawn(self._forget(result.spilled), name="forget spill")
-        return await self.doors.compute.run_io(decode, data, type(result))
+        self.runtime.tasks.spawn(self._forget(result.spilled), name="forget spill")
+        return await self.runtime.compute.run_io(decode, data, type(result))
 
     async def all_received(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
         """The same of results that shared a reply."""
@@ -84,10 +84,10 @@ class Spills:
             await self.objects.delete(spilled.key)
 
 
-async def collect_expired(doors: Doors, objects: ObjectStore) -> None:
+async def collect_expired(runtime: Runtime, objects: ObjectStore) -> None:
     """Delete results that nobody has come for in time."""
     for key in await objects.list(paths.SPILL_PREFIX):
-        if paths.parse_spill(key) < doors.clock.now_ms():
+        if paths.parse_spill(key) < runtime.clock.now_ms():
             await objects.delete(key)
 
 

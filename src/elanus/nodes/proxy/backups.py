@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import BadParameterError
 from elanus.nodes.protocols.backup import (
     PIECE_BYTES_MAX,
@@ -28,8 +28,8 @@ PART_MS: Final = 3_600_000
 class StoredFiles:
     """Implements `backup_contracts.Backups`."""
 
-    def __init__(self, doors: Doors, coordinator: Coordinator, objects: ObjectStore) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, coordinator: Coordinator, objects: ObjectStore) -> None:
+        self._runtime = runtime
         self._coordinator = coordinator
         self._objects = objects
 
@@ -64,7 +64,7 @@ class StoredFiles:
 
     async def write_part(self, request: NewPart) -> str:
         await self._coordinator.keep_restore(request.restore_id)
-        key = paths.spill(self._doors.clock.now_ms() + PART_MS, self._doors.random.token())
+        key = paths.spill(self._runtime.clock.now_ms() + PART_MS, self._runtime.random.token())
         await self._objects.put(key, request.data)
         return key
 
@@ -88,7 +88,7 @@ class StoredFiles:
             content = [*[await self._objects.map(part) for part in request.parts], memoryview(request.data)]
         except ObjectNotFoundError as error:
             raise BadParameterError(f"{file.key}: send its parts again: {error.message}") from error
-        found = size_of(content), await self._doors.compute.run_io(checksum, content)
+        found = size_of(content), await self._runtime.compute.run_io(checksum, content)
         if found != (file.size_bytes, file.checksum):
             raise BadParameterError(f"{file.key} arrived with other bytes than it should have")
         await self._objects.put(file.key, content)

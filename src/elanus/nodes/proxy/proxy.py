@@ -11,7 +11,7 @@ import msgspec
 from elanus.access.authorize import Rights
 from elanus.access.policy import Policy
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.changes import with_changed_function
 from elanus.functions.contract import Services
 from elanus.functions.schema_changes import changed_schema
@@ -124,36 +124,36 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         coordinator: Coordinator,
         streaming_nodes: Mapping[int, Streaming],
         patience_s: float = PATIENCE_S,
         limits: QuotaLimits = NO_LIMITS,
         services: Services | None = None,
     ) -> None:
-        self._doors = doors
-        self._services = services or Services(doors)
+        self._runtime = runtime
+        self._services = services or Services(runtime)
         self._coordinator = coordinator
         self._passwords = asyncio.Lock()
-        self.access = KnownAccess(doors.clock, coordinator)
+        self.access = KnownAccess(runtime.clock, coordinator)
         self._cache = CollectionCache(coordinator, self._services)
-        self._admission = CallAdmission(doors.clock, self._cache, limits)
-        self._routes = routes = Routes(doors.clock, self._cache, streaming_nodes, patience_s)
+        self._admission = CallAdmission(runtime.clock, self._cache, limits)
+        self._routes = routes = Routes(runtime.clock, self._cache, streaming_nodes, patience_s)
         ids = IdSource(coordinator)
-        self._reader = Reader(doors, routes)
+        self._reader = Reader(runtime, routes)
         self._repeated = RepeatedSearches(self._cache, self._reader, streaming_nodes)
         self._hybrid = HybridReader(self._reader, routes)
         self._facets = FacetReader(self._reader, routes)
-        self._pages = PageReader(doors, self._reader, routes)
+        self._pages = PageReader(runtime, self._reader, routes)
         self._range_pages = RangePageReader(self._reader, routes)
-        self._writer = Writer(doors, routes, ids, self._reader)
-        self._upserter = Upserter(doors.clock, routes, ids, self._reader)
-        self._flusher = Flushes(doors.clock, coordinator, routes)
+        self._writer = Writer(runtime, routes, ids, self._reader)
+        self._upserter = Upserter(runtime.clock, routes, ids, self._reader)
+        self._flusher = Flushes(runtime.clock, coordinator, routes)
         self.files: StoredFiles | None = None
 
     def offer_files(self, objects: ObjectStore) -> None:
         """Let backups read the store's files, and restores bring some."""
-        self.files = StoredFiles(self._doors, self._coordinator, objects)
+        self.files = StoredFiles(self._runtime, self._coordinator, objects)
 
     async def invalidate(self, collection_id: int) -> None:
         """Forget what is cached about the collection (0: everything)."""
@@ -441,7 +441,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         if not highlighted(request):
             return await search(request)
         schema = (await self._cache.get(request)).schema
-        return await search_highlighted(self._doors.compute, schema, request, search)
+        return await search_highlighted(self._runtime.compute, schema, request, search)
 
     async def _search(self, request: SearchRequest) -> SearchReply:
         if request.aggregation:

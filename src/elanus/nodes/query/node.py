@@ -1,8 +1,8 @@
 """The query node.
 
-Owns: which sealed segments are loaded here, which of their files are near (`segment.shelf`), and for each segment the
-position through which deletes are applied. Stateless: everything comes from the object store and from delegators, and
-losing it loses nothing.
+Owns: which sealed segments are loaded here, which of their files are near (`segment.file_cache`), and for each segment
+the position through which deletes are applied. Stateless: everything comes from the object store and from delegators,
+and losing it loses nothing.
 
 Invariants: a segment is listed only when its keys are in memory and it has the deletes of the manifest it was loaded
 with; each of its files is verified before it is read; a range of deletes is applied to a segment only if it begins at
@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copied
 from elanus.base.errors import UnavailableError, if_possible
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import HIT_US, LoopTime, run_weighed
 from elanus.index.contract import VectorIndex
 from elanus.index.registry import is_readable, is_scalar, lives_on_disk, load_scalar
@@ -50,7 +50,7 @@ from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
 from elanus.search.prepared import Ready, SearchAgain, SegmentsAgain
 from elanus.segment.cache.column_cache import DecodedMemory
-from elanus.segment.cache.file_cache import NearFile, Shelf, ShelvedFiles
+from elanus.segment.cache.file_cache import FileCache, NearFile, ShelvedFiles
 from elanus.segment.deletes import Deletes, concatenate_deletes
 from elanus.segment.formats.storage import fold_deletes, load_segment
 from elanus.segment.interim_index import built_head
@@ -78,7 +78,7 @@ class QueryNode:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         objects: ObjectStore,
         execution: Execution,
         memory_bytes_max: int = 0,
@@ -91,14 +91,14 @@ class QueryNode:
         process may use; 0 where nobody knows."""
         self._memory_bytes_max = memory_bytes_max
         self._has_interims = interim_indexes
-        self._doors = doors
+        self._runtime = runtime
         self._objects = objects
         self._execution = execution
         self._segments: dict[int, SealedSegment] = {}
         self._files: dict[int, ShelvedFiles] = {}
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         """By segment, for as long as a load has it or waits for it."""
-        self._shelf = Shelf(doors, objects)
+        self._file_cache = FileCache(runtime, objects)
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
         self._process_bytes_max = process_bytes_max
         self._lanes = Lanes(READS_AT_ONCE)
@@ -127,10 +127,12 @@ class QueryNode:
         segment_id = entry.segment_id
         async with self._loading.setdefault(segment_id, asyncio.Lock()):
             known = self._segments.get(segment_id)
-            files = self._files.setdefault(segment_id, ShelvedFiles(self._shelf, load.manifest.collection_id))
+            files = self._files.setdefault(segment_id, ShelvedFiles(self._file_cache, load.manifest.collection_id))
             try:
                 in_memory = [one for one in load.in_memory_fields if self._has_memory(entry.vectors.get(one))]
-                segment = known or await load_segment(self._doors, self._objects, files, entry, load.schema, in_memory)
+                segment = known or await load_segment(
+                    self._runtime, self._objects, files, entry, load.schema, in_memory
+                )
                 await self._bring_up_to_date(segment, files, entry, load)
                 if self._files.get(segment_id) is not files:
                     raise UnavailableError(f"segment {segment_id} was released while it was being loaded")
@@ -148,7 +150,7 @@ class QueryNode:
         await files.warm(self._due(files, entry, load, Warmup.SYNC))
         later = self._due(files, entry, load, Warmup.ASYNC)
         if later:
-            self._doors.tasks.spawn(self._try(lambda: files.warm(later)), name="files that may come later")
+            self._runtime.tasks.spawn(self._try(lambda: files.warm(later)), name="files that may come later")
         await self._index_meanwhile(segment, files, load.metrics)
         await files.read(lambda: self._fold_deletes(segment, load.manifest))
 
@@ -157,7 +159,7 @@ class QueryNode:
     ) -> Sequence[NearFile[Any]]:
         """The files that are to come then. Where none ever leaves, all come at once but those of texts: they wait until
         somebody asks for them."""
-        if not self._shelf.is_limited:
+        if not self._file_cache.is_limited:
             texts = set(entry.text_files)
             return [file for file in files.all if file.ref not in texts] if when is Warmup.SYNC else ()
         warmups = _warmups(entry, load)
@@ -191,14 +193,14 @@ class QueryNode:
 
     def _index_file(self, files: ShelvedFiles, index: IndexFile, in_memory: bool) -> NearFile[Any]:
         """`in_memory`: copied into memory of this process, all but what is read piece by piece."""
-        kind, run_io = index.resolved_type, self._doors.compute.run_io
+        kind, run_io = index.resolved_type, self._runtime.compute.run_io
         is_on_disk = not is_scalar(kind) and lives_on_disk(kind)
         in_memory = in_memory and (is_on_disk or self._has_memory(index.file))
 
         async def opened(data: memoryview) -> VectorIndex | ScalarIndex:
             # Off the event loop: the first one loads a library.
             if is_on_disk:
-                local = await open_local(self._doors, self._objects, index.file)
+                local = await open_local(self._runtime, self._objects, index.file)
                 return await run_io(load_index, data, local, in_memory)
             data = await run_io(copied, data) if in_memory else data
             return await (run_io(load_scalar, kind, data) if is_scalar(kind) else run_io(load_index, data))
@@ -216,7 +218,7 @@ class QueryNode:
         the segments that this one replaces answer. Where the file of an index has no room, codes stand for it."""
         for field_id, metric in metrics.items():
             built = segment.indexes.get(field_id)
-            if built is not None and not self._shelf.is_limited:
+            if built is not None and not self._file_cache.is_limited:
                 segment.interim.forget(field_id)
             elif built is not None:
                 if built.value is None:
@@ -228,7 +230,7 @@ class QueryNode:
         vectors = segment.vectors(field_id)
         if segment.interim.begin(field_id, vectors, metric):
             try:
-                head = await self._doors.compute.run_background(built_head, vectors, metric, {})
+                head = await self._runtime.compute.run_background(built_head, vectors, metric, {})
             except BaseException:
                 segment.interim.give_up(field_id)
                 raise
@@ -246,7 +248,7 @@ class QueryNode:
         vectors = segment.vectors(field_id)
         is_dense = isinstance(vectors, Vectors) and len(vectors.values) > 0
         if not segment.interim.is_settled(field_id):
-            head = await self._doors.compute.run_background(build_codes, vectors, metric) if is_dense else None
+            head = await self._runtime.compute.run_background(build_codes, vectors, metric) if is_dense else None
             segment.interim.end(field_id, head)
 
     async def _improve(self) -> None:
@@ -262,15 +264,15 @@ class QueryNode:
                     await self._code(segment, self._files[segment_id], index.field_id, Metric(index.metric_type))
                 if segment.can_do_without(index.field_id):
                     done_without.append(near)
-        while await self._shelf.improve(done_without):
+        while await self._file_cache.improve(done_without):
             pass
 
     def _improve_soon(self) -> None:
         """After a read: in the background, one at a time, with a pause. What fails is tried again after a later one."""
-        now_s = self._doors.clock.monotonic_s()
+        now_s = self._runtime.clock.monotonic_s()
         if now_s - self._improved_s >= IMPROVE_S and (self._improving is None or self._improving.done()):
             self._improved_s = now_s
-            self._improving = self._doors.tasks.spawn(self._try(self._improve), name="files of segments")
+            self._improving = self._runtime.tasks.spawn(self._try(self._improve), name="files of segments")
 
     async def _try(self, work: Callable[[], Awaitable[None]]) -> None:
         """What nobody waits for, and does without if the store has trouble or no thread has room."""
@@ -278,7 +280,7 @@ class QueryNode:
             await work()
 
     async def _fold_deletes(self, segment: SealedSegment, manifest: Manifest) -> None:
-        await fold_deletes(self._doors, self._objects, segment, manifest)
+        await fold_deletes(self._runtime, self._objects, segment, manifest)
 
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
@@ -313,7 +315,7 @@ class QueryNode:
         # What a chain makes of a node's hits, it makes of those of all segments together.
         before = replace(read.read, vector=replace(vector, node_chain=None))
         parts = await self._answers(replace(read, read=before), self._execution.search)
-        return await run_weighed(self._doors.compute, merging_us(parts), merged_on_node, parts, vector)
+        return await run_weighed(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def query(self, read: SegmentRead) -> Found:
         parts = await self._answers(read, self._execution.query)
@@ -321,7 +323,7 @@ class QueryNode:
             return parts[0]
         if read.read.count_only:
             return Found(row_count=sum(part.row_count for part in parts), read_timestamp=parts[0].read_timestamp)
-        return await run_weighed(self._doors.compute, merging_us(parts), merged, parts, read.read)
+        return await run_weighed(self._runtime.compute, merging_us(parts), merged, parts, read.read)
 
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
         return await asked_each(self, reads)
@@ -347,7 +349,7 @@ class QueryNode:
             finally:
                 self._note_decoded(segment)
 
-        if self._shelf.is_limited:
+        if self._file_cache.is_limited:
             self._improve_soon()
         if self._may_be_away(read):
             return await self._lanes.each(segments, one)
@@ -392,7 +394,7 @@ class QueryNode:
     def _may_be_away(self, read: SegmentRead) -> bool:
         """Whether a file that the read asks for may have to be brought first: any where files leave, else texts."""
         held = (self._segments.get(segment_id) for segment_id in read.segment_ids)
-        return self._shelf.is_limited or any(segment is not None and segment.entry.texts for segment in held)
+        return self._file_cache.is_limited or any(segment is not None and segment.entry.texts for segment in held)
 
     def _note_decoded(self, segment: SealedSegment) -> None:
         """It was read, and may have been released meanwhile."""

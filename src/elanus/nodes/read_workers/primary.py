@@ -4,10 +4,10 @@ The coordinator knows nothing of mirrors but their proxies. What it tells the ow
 noted on the way (`border`), and a task for each mirror brings that up to the same state, shard by shard: segments are
 loaded, then the shard is served from them, then what is not needed any more is released.
 
-Mirrors may lag, since what they serve is whole: a manifest and all rows above it; and what they do not serve yet, they
-ask the owner for. Only where other partitions are to be served than before, whoever asked for that waits for them. A
-mirror that does not answer, or takes too long, is given up: it hears so with its next question, ends, and comes back as
-a new one.
+ReadWorkers may lag, since what they serve is whole: a manifest and all rows above it; and what they do not serve yet,
+they ask the owner for. Only where other partitions are to be served than before, whoever asked for that waits for them.
+A mirror that does not answer, or takes too long, is given up: it hears so with its next question, ends, and comes back
+as a new one.
 
 A mirror that follows a channel also has the growing rows of collections that are not loaded. It is told when they are
 sealed, so that it can let go of them.
@@ -25,7 +25,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import PASSING, ElanusError, FencedError, ReplyLostError, UnavailableError
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.base.telemetry.events import Events
 from elanus.meta.follow import follow
@@ -66,7 +66,7 @@ class _Shard:
 
 
 @dataclass(slots=True)
-class _Mirror:
+class _ReadWorker:
     """A mirror, and what it has by now. `due`: shards to look at; `current`: the one that is being looked at."""
 
     number: int
@@ -98,11 +98,13 @@ class _Mirror:
         return told is not None and told.loaded and told.partition_ids != target.partition_ids
 
 
-class Mirrors:
+class ReadWorkers:
     """See the module's head; implements `origin.Origin`. Besides its own roles the owner has one query node."""
 
-    def __init__(self, doors: Doors, events: Events, manifests: Manifests, log: FedLog, transport: Transport) -> None:
-        self._doors = doors
+    def __init__(
+        self, runtime: Runtime, events: Events, manifests: Manifests, log: FedLog, transport: Transport
+    ) -> None:
+        self._runtime = runtime
         self._events = events
         self._meta: MetaStore = manifests.meta
         self._manifests = manifests
@@ -111,7 +113,7 @@ class Mirrors:
         self._shards: dict[str, _Shard] = {}
         self._vchannels: dict[int, str] = {}
         """By segment."""
-        self._mirrors: dict[str, _Mirror] = {}
+        self._mirrors: dict[str, _ReadWorker] = {}
         self._count = 0
         self._peers = Peers()
         self._controls_access = False
@@ -120,8 +122,8 @@ class Mirrors:
         """Let mirrors join; their proxies are added to the coordinator's peers."""
         self._peers = peers
         self._controls_access = controls_access
-        self._doors.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
-        Loop(self._doors, "metrics of mirrors", self._ask, Pace(ASK_S), self._events).start()
+        self._runtime.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
+        Loop(self._runtime, "metrics of mirrors", self._ask, Pace(ASK_S), self._events).start()
 
     # --- what the coordinator tells the owner's nodes ---------------------------------------------------------------
     def border(self, role: object, protocol: type[T]) -> T:
@@ -162,7 +164,7 @@ class Mirrors:
         self._mark(vchannel)
         for name in outdated:
             try:
-                await self._doors.tasks.timeout(WAIT_S_MAX, self._until_served(name, vchannel))
+                await self._runtime.tasks.timeout(WAIT_S_MAX, self._until_served(name, vchannel))
             except TimeoutError:
                 self._give_up(name, f"it takes too long to serve {vchannel} anew")
 
@@ -176,7 +178,7 @@ class Mirrors:
             await mirror.turned.wait()
 
     # --- bringing mirrors up to it ----------------------------------------------------------------------------------
-    async def _keep(self, name: str, mirror: _Mirror) -> None:
+    async def _keep(self, name: str, mirror: _ReadWorker) -> None:
         while True:
             if not mirror.due:
                 await mirror.turned.wait()
@@ -189,13 +191,13 @@ class Mirrors:
                 self._events.info("mirror.behind", mirror=mirror.number, shard=vchannel, error=error.message)
                 if name not in self._mirrors:
                     return
-                await self._doors.clock.sleep(AGAIN_S)
+                await self._runtime.clock.sleep(AGAIN_S)
                 mirror.due[vchannel] = None
             mirror.current = ""
             mirror.turn()
             self._forget(vchannel)
 
-    async def _bring(self, mirror: _Mirror, vchannel: str, wanted: _Shard) -> None:
+    async def _bring(self, mirror: _ReadWorker, vchannel: str, wanted: _Shard) -> None:
         """Let the mirror serve a shard as it is wanted now; what changes meanwhile makes the shard due again."""
         has, pchannel = mirror.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
         target, loads = wanted.target, wanted.loads
@@ -231,7 +233,7 @@ class Mirrors:
 
     # --- rows that were sealed --------------------------------------------------------------------------------------
     async def _follow_pointers(self) -> None:
-        async for step in follow(self._doors.clock, self._meta, SHARDS):
+        async for step in follow(self._runtime.clock, self._meta, SHARDS):
             if isinstance(step, Snapshot):
                 continue  # Whoever joins begins with the manifests as they are.
             for event in step.events:
@@ -269,8 +271,8 @@ class Mirrors:
             connect = self._transport.connect
             roles = connect(address, Streaming), connect(address, Query), connect(address, ProxyCache)
             due = dict.fromkeys(self._shards)
-            known = self._mirrors[mirror] = _Mirror(number, *roles, connect(address, Teller), due)
-            known.job = self._doors.tasks.spawn(self._keep(mirror, known), name=f"mirror {number}")
+            known = self._mirrors[mirror] = _ReadWorker(number, *roles, connect(address, Teller), due)
+            known.job = self._runtime.tasks.spawn(self._keep(mirror, known), name=f"mirror {number}")
         await self._until_whole(mirror)
         proxies, records = self._listed()
         proxies[known.number] = known.proxy
@@ -299,7 +301,7 @@ class Mirrors:
                 await next(iter(self._mirrors.values())).turned.wait()
 
         with suppress(TimeoutError):
-            await self._doors.tasks.timeout(patience_s, left())
+            await self._runtime.tasks.timeout(patience_s, left())
 
     async def _ask(self) -> None:
         for name, mirror in list(self._mirrors.items()):

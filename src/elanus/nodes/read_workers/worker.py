@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import NoReturn, Protocol, TypeVar
 
 from elanus.base.errors import Action, ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionResult, WatchBatch
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
@@ -68,8 +68,8 @@ class OriginMeta:
 class OriginLog:
     """`wal.log.SharedLog` for following alone, under the mirror's name."""
 
-    def __init__(self, doors: Doors, origin: Origin, name: str) -> None:
-        self.doors = doors
+    def __init__(self, runtime: Runtime, origin: Origin, name: str) -> None:
+        self.runtime = runtime
         self.origin = origin
         self.name = name
 
@@ -93,7 +93,7 @@ class OriginFollower:
     """`wal.log.Follower` of a channel that the owner of the store writes."""
 
     def __init__(self, log: OriginLog, pchannel: str, after: Position) -> None:
-        self._doors, self._origin, self._name = log.doors, log.origin, log.name
+        self._runtime, self._origin, self._name = log.runtime, log.origin, log.name
         self._pchannel = pchannel
         self._position = after
         self._moved = asyncio.Event()
@@ -104,7 +104,7 @@ class OriginFollower:
 
     async def next(self) -> list[tuple[Position, memoryview]]:
         found = await self._origin.records(self._name, self._pchannel, self._position)
-        data = [await one.read(self._doors) if isinstance(one, StoredRecord) else one.data for one in found.data]
+        data = [await one.read(self._runtime) if isinstance(one, StoredRecord) else one.data for one in found.data]
         self._position = found.positions[-1]
         moved, self._moved = self._moved, asyncio.Event()
         moved.set()

@@ -47,7 +47,7 @@ class Room:
         return share * size_bytes / SLOWEST_BYTES_S
 
     def _held_share(self) -> float:
-        now_s = self._storage.doors.clock.monotonic_s()
+        now_s = self._storage.runtime.clock.monotonic_s()
         if now_s >= self._looked_s + LOOK_S:
             self._looked_s, self._memory_share = now_s, self._storage.memory_share()
         return self._memory_share

@@ -52,7 +52,7 @@ from elanus.base.limits import (
     PENDING_WRITES_MAX,
 )
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_weighed
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import (
@@ -130,7 +130,7 @@ class Channel:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         pchannel: str,
         coordinator: Coordinator,
         node: ChannelNode,
@@ -141,12 +141,12 @@ class Channel:
         self.log_is_shared = log_is_shared
         self.term = 0
         self.shards: dict[str, Shard] = {}
-        self.stamps = Stamps(doors.clock, coordinator)
+        self.stamps = Stamps(runtime.clock, coordinator)
         self.applied = ORIGIN
         self._definitions: deque[tuple[int, Position]] = deque()
         """Of each in the log that a snapshot may lack: its number, and the record before it."""
         self._defined = 0
-        self._doors = doors
+        self._runtime = runtime
         self._coordinator = coordinator
         self._node = node
         self._writer: LogWriter | None = None
@@ -173,7 +173,7 @@ class Channel:
         self.follows = False
         self._writer = writer
         if self._appender is None:
-            self._appender = self._doors.tasks.spawn(self._append_for_ever(), name=f"append {self.pchannel}")
+            self._appender = self._runtime.tasks.spawn(self._append_for_ever(), name=f"append {self.pchannel}")
 
     async def suspend(self) -> None:
         """Append no more under the handle there is, which ends with its term; returns when what is in flight is applied
@@ -217,7 +217,7 @@ class Channel:
             )
         else:
             self._closed_by = UnavailableError(f"{self.pchannel} lost its log; it is being opened again")
-        self._doors.tasks.spawn(self._report(self.term), name=f"report {self.pchannel}")
+        self._runtime.tasks.spawn(self._report(self.term), name=f"report {self.pchannel}")
 
     async def _report(self, term: int) -> None:
         """Ask the coordinator for a new term until it has heard."""
@@ -228,7 +228,7 @@ class Channel:
             except ElanusError as error:
                 if error.action not in PASSING:
                     raise
-            await self._doors.clock.sleep(REPORT_RETRY_S)
+            await self._runtime.clock.sleep(REPORT_RETRY_S)
 
     def shard(self, vchannel: str) -> Shard:
         """The shard, or the error that sends the caller to refresh its route."""
@@ -277,7 +277,7 @@ class Channel:
             try:
                 while self._queue:
                     if pause_s := self._node.pause_s(min(self._queued_bytes, LOG_BATCH_BYTES_MAX)):
-                        await self._doors.clock.sleep(pause_s)
+                        await self._runtime.clock.sleep(pause_s)
                     await self._append_some()
             finally:
                 self._idle.set()
@@ -308,7 +308,7 @@ class Channel:
         records = [self._stamp(pending) for pending in batch]
         try:
             size_bytes = sum(pending.size_bytes for pending in batch)
-            payloads = await run_weighed(self._doors.compute, BYTE_US * size_bytes, _encoded, records)
+            payloads = await run_weighed(self._runtime.compute, BYTE_US * size_bytes, _encoded, records)
             first = await writer.append(payloads)
         except ElanusError as error:
             for pending in batch:
@@ -330,7 +330,7 @@ class Channel:
         if shard is not None and isinstance(record, WriteRecord) and record.batch is not None:
             # Without room on a thread it is copied when it is applied.
             with suppress(OverloadedError):
-                await self._doors.compute.run(shard.active.stage, record.batch)
+                await self._runtime.compute.run(shard.active.stage, record.batch)
 
     def _take_batch(self) -> list[_Pending]:
         batch: list[_Pending] = []

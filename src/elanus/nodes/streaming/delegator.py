@@ -27,7 +27,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError
-from elanus.base.runtime.interfaces import Clock, Doors
+from elanus.base.runtime.interfaces import Clock, Runtime
 from elanus.base.runtime.offload import HIT_US, run_weighed
 from elanus.base.telemetry.metrics import METRICS
 from elanus.expr import Filter, parse_weighed
@@ -126,16 +126,16 @@ class Delegator:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         channel: Channel,
         evidence: Evidence,
         nodes: Mapping[int, Query],
         execution: Execution,
         interims: InterimBuilds,
     ) -> None:
-        self._clock = doors.clock
-        self._compute = doors.compute
-        self._tasks = doors.tasks
+        self._clock = runtime.clock
+        self._compute = runtime.compute
+        self._tasks = runtime.tasks
         self._channel = channel
         self._evidence = evidence
         self._nodes = nodes

@@ -26,7 +26,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import FencedError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, run_weighed
 from elanus.meta.manifests import Committed, Edit, Manifests, RecentHeads, Refused, ShardEdit
 from elanus.meta.store import Compare, MetaStore
@@ -51,7 +51,7 @@ class Storage:
     """Where a streaming node writes; `free_bytes` is the room left on the disk of its log, `memory_share` what its
     process holds of the memory that it may use."""
 
-    doors: Doors
+    runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
     free_bytes: Callable[[], int]
@@ -134,7 +134,7 @@ class Flusher:
         after = shard.manifest.flushed_through
         readers = tuple(segment.reader() for segment in shard.sealing if segment.last_position > after)
         deletes = tuple(shard.deletes.parts_between(after, shard.last_position))
-        retained_from = compose(max(0, self._storage.doors.clock.now_ms() - self._retention_ms))
+        retained_from = compose(max(0, self._storage.runtime.clock.now_ms() - self._retention_ms))
         purge_before = min(retained_from, shard.last_timestamp)
         moment = self._moments.get(shard.vchannel, 0)
         if shard.manifest.timestamp_max < moment:
@@ -153,7 +153,7 @@ class Flusher:
     async def _commit(self, shard: Shard, guard: Compare, edit: Edit, right: Right, after: Position) -> Manifest | None:
         """`after`: up to where the shard's files were known to go when this began."""
         storage = self._storage
-        manifests = Manifests(storage.doors, storage.meta, storage.objects, right, self._recent_heads)
+        manifests = Manifests(storage.runtime, storage.meta, storage.objects, right, self._recent_heads)
         outcome = await manifests.commit((ShardEdit(shard.vchannel, edit),), (guard,))
         if isinstance(outcome, Committed):
             (manifest,) = outcome.manifests
@@ -179,7 +179,7 @@ class Flusher:
         )
         entries = []
         for partition_id in partition_ids:
-            data = await self._storage.doors.compute.run_background(
+            data = await self._storage.runtime.compute.run_background(
                 sealed_rows, work.readers, partition_id, work.schema, work.timestamp, work.purge_before
             )
             if data is None:
@@ -190,19 +190,19 @@ class Flusher:
                 (await self._coordinator.allocate_ids(1)).first,
                 partition_id,
                 work.through,
-                right.token(self._storage.doors.random.token()),
+                right.token(self._storage.runtime.random.token()),
             )
-            entries.append(await write_segment(self._storage.doors, self._storage.objects, data, work.schema, place))
+            entries.append(await write_segment(self._storage.runtime, self._storage.objects, data, work.schema, place))
         return tuple(entries)
 
     async def _write_deletes(self, shard: Shard, work: _Work, right: Right) -> DeleteFile | None:
         if not work.deletes:
             return None
-        token = right.token(self._storage.doors.random.token())
+        token = right.token(self._storage.runtime.random.token())
         key = paths.deletes(shard.manifest.collection_id, shard.vchannel, work.through, token)
         count = sum(map(len, work.deletes))
-        data = await run_weighed(self._storage.doors.compute, HIT_US * count, _delete_file, work.deletes)
-        ref = await write_file(self._storage.doors, self._storage.objects, key, data)
+        data = await run_weighed(self._storage.runtime.compute, HIT_US * count, _delete_file, work.deletes)
+        ref = await write_file(self._storage.runtime, self._storage.objects, key, data)
         return DeleteFile(work.after, work.through, count, ref)
 
 

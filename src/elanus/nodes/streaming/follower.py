@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from elanus.base.errors import PASSING, ElanusError, OverloadedError, UnavailableError
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import INLINE_US_MAX
 from elanus.model.channel import Position
 from elanus.model.wal_records import Record, WriteRecord
@@ -31,8 +31,8 @@ AGAIN_S: Final = 0.5
 class Following:
     """See the module's head."""
 
-    def __init__(self, doors: Doors, channel: Channel, follower: Follower, lost: Callable[[], None]) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, channel: Channel, follower: Follower, lost: Callable[[], None]) -> None:
+        self._runtime = runtime
         self._channel = channel
         self._follower = follower
         self._lost = lost
@@ -44,7 +44,7 @@ class Following:
     def start(self) -> None:
         """Read and apply from now on."""
         self._channel.follow()
-        self._job = self._doors.tasks.spawn(self._read(), name=f"follow {self._channel.pchannel}")
+        self._job = self._runtime.tasks.spawn(self._read(), name=f"follow {self._channel.pchannel}")
 
     async def _read(self) -> None:
         while True:
@@ -56,7 +56,7 @@ class Following:
             except ElanusError as error:
                 if error.action not in PASSING:
                     raise
-                await self._doors.clock.sleep(AGAIN_S)
+                await self._runtime.clock.sleep(AGAIN_S)
                 continue
             for position, data in found:
                 record = decode_record(data)
@@ -72,16 +72,16 @@ class Following:
         if shard is not None:
             # Without room on a thread it is copied when it is applied.
             with suppress(OverloadedError):
-                await self._doors.compute.run(shard.active.stage, record.batch)
+                await self._runtime.compute.run(shard.active.stage, record.batch)
 
     async def prove(self) -> None:
         """Return once the log was seen, after this call began, to end where it has been applied."""
         try:
-            end_s = self._doors.clock.monotonic_s() + CATCH_UP_S_MAX
+            end_s = self._runtime.clock.monotonic_s() + CATCH_UP_S_MAX
             while not await self._follower.at_end():
-                if self._doors.clock.monotonic_s() > end_s:
+                if self._runtime.clock.monotonic_s() > end_s:
                     raise UnavailableError(f"{self._channel.pchannel}: this follower lags behind")
-                await self._doors.clock.sleep(POLL_S)
+                await self._runtime.clock.sleep(POLL_S)
         except TruncatedError as error:
             raise UnavailableError(error.message) from error
         await self.reach(self._follower.position)
@@ -91,7 +91,7 @@ class Following:
         if self._channel.applied >= position:
             return
         try:
-            await self._doors.tasks.timeout(CATCH_UP_S_MAX, self._reached(position))
+            await self._runtime.tasks.timeout(CATCH_UP_S_MAX, self._reached(position))
         except TimeoutError:
             raise UnavailableError(f"{self._channel.pchannel}: this follower lags behind") from None
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from elanus.base.errors import OverloadedError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.vectors import Vectors
@@ -22,8 +22,8 @@ from elanus.segment.interim_index import InterimHeads, built_head
 class InterimBuilds:
     """See the module's head."""
 
-    def __init__(self, doors: Doors, events: Events, *, enabled: bool) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, events: Events, *, enabled: bool) -> None:
+        self._runtime = runtime
         self._events = events
         self._enabled = enabled
 
@@ -39,7 +39,7 @@ class InterimBuilds:
             if heads.begin(vector.field_id, vectors, metric):
                 is_first = heads.index(vector.field_id, vectors) is None
                 build = self._build(heads, vectors, vector)
-                job = self._doors.tasks.spawn(build, name=f"interim index of field {vector.field_id}")
+                job = self._runtime.tasks.spawn(build, name=f"interim index of field {vector.field_id}")
                 if is_first:
                     await job.wait()
 
@@ -54,7 +54,7 @@ class InterimBuilds:
         """Where no thread has room for it, a later search begins it anew."""
         metric, before = Metric(vector.metric), heads.head(vector.field_id)
         try:
-            head = await self._doors.compute.run(built_head, vectors, metric, vector.params, before)
+            head = await self._runtime.compute.run(built_head, vectors, metric, vector.params, before)
         except OverloadedError as error:
             heads.give_up(vector.field_id)
             self._events.info("index.interim_put_off", field=vector.field_id, error=error.message)

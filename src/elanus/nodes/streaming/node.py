@@ -152,7 +152,7 @@ class StreamingNode:
         self._idling: set[str] = set()
         self._room = Room(storage, limits.memory_share_slow, limits.memory_share_max, limits.free_bytes_min)
         self._terms = HighestTerm()
-        self._interims = InterimBuilds(storage.doors, events, enabled=limits.interim_indexes)
+        self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
     def connect(self, coordinator: Coordinator, nodes: Mapping[int, Query]) -> None:
         """Give the node its peers; before any channel is assigned."""
@@ -214,7 +214,7 @@ class StreamingNode:
         await self._load_shards(channel)
         channel.applied = record.replay_from.record.position
         follower = self._log.follow(pchannel, channel.applied)
-        owned.following = Following(self._storage.doors, channel, follower, partial(self._lose, channel))
+        owned.following = Following(self._storage.runtime, channel, follower, partial(self._lose, channel))
         owned.following.start()
         self._channels[pchannel] = owned
         return owned.following
@@ -243,13 +243,13 @@ class StreamingNode:
             if owned is not None and owned.channel is channel and is_stale(owned):
                 await self._forget(channel.pchannel)
 
-        self._storage.doors.tasks.spawn(forget(), name=f"forget {channel.pchannel}")
+        self._storage.runtime.tasks.spawn(forget(), name=f"forget {channel.pchannel}")
 
     def _new_channel(self, pchannel: str) -> _Owned:
-        doors = self._storage.doors
-        channel = Channel(doors, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
-        evidence = Evidence(doors.clock, lambda: self._current_term(channel))
-        delegator = Delegator(doors, channel, evidence, self._nodes, self._execution, self._interims)
+        runtime = self._storage.runtime
+        channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
+        evidence = Evidence(runtime.clock, lambda: self._current_term(channel))
+        delegator = Delegator(runtime, channel, evidence, self._nodes, self._execution, self._interims)
         delegator.segment_ratio = self._limits.segment_ratio
         return _Owned(channel, delegator, evidence)
 
@@ -312,7 +312,7 @@ class StreamingNode:
     async def _load_shards(self, channel: Channel) -> None:
         """Read every shard of the channel from its manifest. Reads of a loaded collection wait until the coordinator
         has said which segments to serve."""
-        manifests = Manifests(self._storage.doors, self._storage.meta, self._storage.objects)
+        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
         loads = {stored.record.collection_id for stored in await fetch_all(self._storage.meta, LoadRecord, LOADS)}
         for stored in await fetch_all(self._storage.meta, Collection, COLLECTIONS):
             collection = stored.record
@@ -334,7 +334,7 @@ class StreamingNode:
 
     async def _take_newest(self, channel: Channel) -> None:
         """The manifests as the last owner left them."""
-        manifests = Manifests(self._storage.doors, self._storage.meta, self._storage.objects)
+        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
         for vchannel, shard in list(channel.shards.items()):
             head = await manifests.read(vchannel)
             if head is not None and (not shard.committed or head.manifest.version > shard.manifest.version):
@@ -400,7 +400,7 @@ class StreamingNode:
         owned = self._owned(definition.vchannel)
         await owned.channel.change(definition)
         if owned.channel.kept_definitions == DEFINITIONS_KEPT_MAX and not owned.releasing.locked():
-            self._storage.doors.tasks.spawn(self._try_release(owned), name=f"release {owned.channel.pchannel}")
+            self._storage.runtime.tasks.spawn(self._try_release(owned), name=f"release {owned.channel.pchannel}")
 
     async def write(self, write: ShardWrite) -> WriteReply:
         await self._know_schema(write.vchannel, write.schema_version)
@@ -443,7 +443,7 @@ class StreamingNode:
         return await self._owned(read.vchannel).delegator.query(read)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        asking = Together(self._storage.doors.clock)
+        asking = Together(self._storage.runtime.clock)
         return await answers(self._read(one, asking) for one in reads.each)
 
     async def _read(self, read: ShardRead, asking: Asking) -> Hits | Found:
@@ -467,7 +467,7 @@ class StreamingNode:
             before = shard.growing_bytes
             shard.serve(target)
             if before - shard.growing_bytes > RELEASE_BYTES_MIN:
-                await self._storage.doors.compute.run_io(release_memory)
+                await self._storage.runtime.compute.run_io(release_memory)
 
     async def status(self, vchannel: str) -> ShardStatus:
         status = self._owned(vchannel).channel.shard(vchannel).status()
@@ -514,13 +514,13 @@ class StreamingNode:
                 self._start_flush(shard)
             elif shard.vchannel not in self._idling and shard.has_unflushed:
                 self._idling.add(shard.vchannel)
-                self._storage.doors.tasks.spawn(self._flush_when_idle(shard), name=f"idle {shard.vchannel}")
+                self._storage.runtime.tasks.spawn(self._flush_when_idle(shard), name=f"idle {shard.vchannel}")
 
     async def _flush_when_idle(self, shard: Shard) -> None:
         seen = None
         while shard.has_unflushed and not shard.dropped and seen != shard.last_position:
             seen = shard.last_position
-            await self._storage.doors.clock.sleep(self._limits.growing_idle_s)
+            await self._storage.runtime.clock.sleep(self._limits.growing_idle_s)
         self._idling.discard(shard.vchannel)
         if shard.has_unflushed and not shard.dropped:
             self._start_flush(shard)
@@ -530,13 +530,13 @@ class StreamingNode:
         running = shard.vchannel in self._flush_through
         self._flush_through[shard.vchannel] = shard.last_position
         if not running:
-            self._storage.doors.tasks.spawn(self._flush_all(shard.vchannel), name=f"flush {shard.vchannel}")
+            self._storage.runtime.tasks.spawn(self._flush_all(shard.vchannel), name=f"flush {shard.vchannel}")
 
     async def _flush_all(self, vchannel: str) -> None:
         """Flush until everything that was asked for is sealed, then truncate the log below it."""
         try:
             while not await self._flush_once(vchannel):
-                await self._storage.doors.clock.sleep(FLUSH_RETRY_S)
+                await self._storage.runtime.clock.sleep(FLUSH_RETRY_S)
         finally:
             del self._flush_through[vchannel]
 
@@ -548,7 +548,7 @@ class StreamingNode:
             if not shard.committed:
                 return False
             term = owned.channel.term
-            with contained(self._storage.doors.tasks, f"flush of {vchannel}"):
+            with contained(self._storage.runtime.tasks, f"flush of {vchannel}"):
                 while shard.manifest.flushed_through < self._flush_through[vchannel] and not shard.dropped:
                     await self._flusher.flush(shard, owned.guard, owned.channel.term)
                 await self._flusher.settle(shard, owned.guard, owned.channel.term)

@@ -32,7 +32,7 @@ class OriginStreamingNode(StreamingNode):
         self._log.replayed(pchannel, self._channels[pchannel].channel.applied)
 
 
-class MirrorStreamingNode(StreamingNode):
+class ReadWorkerStreamingNode(StreamingNode):
     """See the module's head."""
 
     def is_serving(self, vchannel: str) -> bool:
@@ -46,7 +46,7 @@ class MirrorStreamingNode(StreamingNode):
         owned = self._channels.get(pchannel_of(vchannel))
         if owned is not None and owned.following is not None and self.is_serving(vchannel):
             with suppress(UnavailableError, TimeoutError):
-                await self._storage.doors.tasks.timeout(REACH_S_MAX, owned.following.reach(position))
+                await self._storage.runtime.tasks.timeout(REACH_S_MAX, owned.following.reach(position))
 
     async def set_target(self, target: ShardTarget) -> None:
         """A manifest of a shard that is not to be served tells which growing rows are sealed: they are let go."""

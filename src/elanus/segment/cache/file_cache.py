@@ -25,7 +25,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
 from elanus.objects.cache_pins import Lender
 from elanus.objects.checksums import map_verified
@@ -63,7 +63,7 @@ class _Work:
 
 
 class NearFile(Generic[T]):
-    """A file of a segment by what it was opened as. `get` may be called on any thread; all else is the shelf's."""
+    """A file of a segment by what it was opened as. `get` may be called on any thread; all else is the file_cache's."""
 
     __slots__ = (
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
@@ -100,7 +100,7 @@ class NearFile(Generic[T]):
     @property
     def may_leave(self) -> bool:
         """Whether it may be away another time."""
-        return self.files.shelf.is_limited and not self.stays
+        return self.files.file_cache.is_limited and not self.stays
 
     @property
     def collection_id(self) -> int:
@@ -116,14 +116,14 @@ class NearFile(Generic[T]):
 class ShelvedFiles:
     """The files of one segment, and the work on it that is under way."""
 
-    def __init__(self, shelf: Shelf, collection_id: int) -> None:
+    def __init__(self, file_cache: FileCache, collection_id: int) -> None:
         self.collection_id = collection_id
         self.all: list[NearFile[Any]] = []
         self.dropped: list[NearFile[Any]] = []
         self.works: set[_Work] = set()
         self.leaving: dict[NearFile[Any], set[_Work]] = {}
         """By file that is away but still has its room, who may view it."""
-        self.shelf = shelf
+        self.file_cache = file_cache
 
     def add(self, ref: FileRef, open: Opener[T], *, stays: bool = False) -> NearFile[T]:
         """One more file, away until it is asked for. `open` makes of its bytes what readers want. `stays`: that does
@@ -137,13 +137,13 @@ class ShelvedFiles:
         gone = tuple(files)
         self.all = [file for file in self.all if file not in gone]
         self.dropped += gone
-        self.shelf.tidy(self)
+        self.file_cache.tidy(self)
 
     def dismiss(self, ref: FileRef) -> None:
         """The file that is near for work that is done may leave at once."""
         for file in self.all:
             if file.ref == ref:
-                self.shelf.send_away(file)
+                self.file_cache.send_away(file)
 
     async def read(self, work: Callable[[], Awaitable[R]]) -> R:
         """What `work` answers, which may read any file of the segment, and is done again when one was away, or rows of
@@ -151,7 +151,7 @@ class ShelvedFiles:
         missed: tuple[NearFile[Any], ...] = ()
         pieces: list[Sequence[VectorPiece]] = []
         while True:
-            going = await self.shelf.bring(self, missed) if missed else self.shelf.begin(self)
+            going = await self.file_cache.bring(self, missed) if missed else self.file_cache.begin(self)
             far: tuple[FarRows, Sequence[int]] | None = None
             try:
                 return await work()
@@ -162,22 +162,22 @@ class ShelvedFiles:
                 missed = (*(file for file in missed if file is not away.file), away.file)
                 traceback.clear_frames(away.__traceback__)  # which may view files that are to leave
             finally:
-                self.shelf.end(self, going)
+                self.file_cache.end(self, going)
             if far is not None:
                 pieces.append(await far[0].fetch(far[1]))
 
     async def warm(self, files: Sequence[NearFile[Any]]) -> None:
         """Bring those of the files for which there is room without any other leaving. Errors as of `read`."""
-        self.shelf.end(self, await self.shelf.bring(self, files, only_if_free=True))
+        self.file_cache.end(self, await self.file_cache.bring(self, files, only_if_free=True))
 
 
-class Shelf:
+class FileCache:
     """See the module's head. For one process; used on its event loop."""
 
-    def __init__(self, doors: Doors, objects: ObjectStore) -> None:
+    def __init__(self, runtime: Runtime, objects: ObjectStore) -> None:
         self.near_bytes = 0
         """Of all files that have room."""
-        self._doors = doors
+        self._runtime = runtime
         self._objects = objects
         self._lender = objects if isinstance(objects, Lender) else None
         self._near: dict[NearFile[Any], None] = {}
@@ -217,7 +217,7 @@ class Shelf:
         if files.dropped:
             self.tidy(files)
         if self._lender is not None:
-            now_s = self._doors.clock.monotonic_s()
+            now_s = self._runtime.clock.monotonic_s()
             for file in files.all:
                 if file.is_used:
                     file.is_used = False
@@ -275,7 +275,7 @@ class Shelf:
         def may_leave(file: NearFile[Any]) -> bool:
             return self._may_leave(file) and file not in wanted
 
-        found = next_to_leave(list(self._near), may_leave, self._doors.clock.monotonic_s())
+        found = next_to_leave(list(self._near), may_leave, self._runtime.clock.monotonic_s())
         if found is not None:
             self._remove(found)
         return found is not None
@@ -287,10 +287,10 @@ class Shelf:
         """Begin, unless that was done: whoever asked first may be gone before the file is here."""
         if file.coming is None:
             file.coming = open_outcome()
-            file.usage.note(self._doors.clock.monotonic_s(), 0)
+            file.usage.note(self._runtime.clock.monotonic_s(), 0)
             self._near[file] = None
             self.near_bytes += file.size_bytes
-            self._doors.tasks.spawn(self._open(file, file.coming), name=f"open {file.ref.key}")
+            self._runtime.tasks.spawn(self._open(file, file.coming), name=f"open {file.ref.key}")
         return file.coming
 
     async def _open(self, file: NearFile[Any], outcome: asyncio.Future[None]) -> None:
@@ -311,13 +311,13 @@ class Shelf:
             data = await self._lender.lend(file.ref)
             file.is_lent = True
         else:
-            data = await map_verified(self._doors, self._objects, file.ref)
+            data = await map_verified(self._runtime, self._objects, file.ref)
         file.value = await file.open(data)
 
     async def improve(self, done_without: Iterable[NearFile[Any]]) -> bool:
         """Bring the file that is asked for most of those that are away, if there is room, or if one should leave for
         it. Whether one came."""
-        now_s = self._doors.clock.monotonic_s()
+        now_s = self._runtime.clock.monotonic_s()
         away = [file for file in done_without if file.value is None and file not in self._near]
         wished = max(away, key=lambda file: file.usage.count(now_s), default=None)
         if wished is None or wished.usage.count(now_s) < WISHES_MIN:

@@ -60,7 +60,7 @@ class KeptPieces:
 
 
 class FarRowsError(ElanusError):
-    """The rows asked for are away. Ends in `shelf.ShelvedFiles.read`."""
+    """The rows asked for are away. Ends in `file_cache.ShelvedFiles.read`."""
 
     code = 2
     action = Action.RETRY

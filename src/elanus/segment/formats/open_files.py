@@ -29,7 +29,7 @@ class Opened(Protocol[T_co]):
         ...
 
     def get(self) -> T_co:
-        """What it was opened as; raises `segment.shelf.AwayError` while the file is away."""
+        """What it was opened as; raises `segment.file_cache.AwayError` while the file is away."""
         ...
 
     def ask(self) -> None:

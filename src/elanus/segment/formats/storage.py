@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 
 from elanus.base.chunked_numpy import copied
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_weighed
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
@@ -54,18 +54,18 @@ class SegmentPlace:
 
 
 async def write_segment(
-    doors: Doors, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, place: SegmentPlace
+    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, place: SegmentPlace
 ) -> SegmentEntry:
     """Encode rows off the event loop, store their files, and return the entry a manifest may name."""
     folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
-    data, texts = await _with_texts_apart(doors, objects, data, schema, folder)
-    files = await doors.compute.run_background(encode_segment, data, schema)
-    ranges, regions = await doors.compute.run_background(
+    data, texts = await _with_texts_apart(runtime, objects, data, schema, folder)
+    files = await runtime.compute.run_background(encode_segment, data, schema)
+    ranges, regions = await runtime.compute.run_background(
         lambda: (value_ranges(data.batch, schema), vector_regions(data.batch, schema))
     )
-    scalars = await write_file(doors, objects, paths.scalars(folder), memoryview(files.scalars))
+    scalars = await write_file(runtime, objects, paths.scalars(folder), memoryview(files.scalars))
     vectors = {
-        field_id: await write_file(doors, objects, paths.vector(folder, field_id), parts)
+        field_id: await write_file(runtime, objects, paths.vector(folder, field_id), parts)
         for field_id, parts in files.vectors.items()
     }
     return SegmentEntry(
@@ -87,37 +87,37 @@ async def write_segment(
 
 
 async def _with_texts_apart(
-    doors: Doors, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, folder: str
+    runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, folder: str
 ) -> tuple[SegmentData, dict[int, tuple[TextFile, ...]]]:
     """The rows with the places of their texts in TEXT fields, and the files in which these are."""
     columns, texts = dict(data.batch.columns), dict[int, tuple[TextFile, ...]]()
     for field_id in (field.field_id for field in schema.fields if field.data_type is DataType.TEXT):
         column = columns[field_id]
-        arrangement = await doors.compute.run_background(arranged, column)
+        arrangement = await runtime.compute.run_background(arranged, column)
         columns[field_id], texts[field_id] = arrangement.places, arrangement.files
         if len(arrangement.copied):
             if isinstance(column, PlacedTexts):
-                column = await _with_read(doors, objects, column, arrangement.read)
-            copies = await doors.compute.run_background(texts_of, column, arrangement.copied)
+                column = await _with_read(runtime, objects, column, arrangement.read)
+            copies = await runtime.compute.run_background(texts_of, column, arrangement.copied)
             key = paths.texts(folder, field_id, len(arrangement.files))
-            file = await write_file(doors, objects, key, await doors.compute.run_background(encode_texts, copies))
+            file = await write_file(runtime, objects, key, await runtime.compute.run_background(encode_texts, copies))
             texts[field_id] += (TextFile(file, len(copies), copies.nbytes),)
     return (replace(data, batch=Batch(data.batch.row_count, columns)), texts) if texts else (data, texts)
 
 
-async def _with_read(doors: Doors, objects: ObjectStore, column: PlacedTexts, wanted: Sequence[int]) -> PlacedTexts:
+async def _with_read(runtime: Runtime, objects: ObjectStore, column: PlacedTexts, wanted: Sequence[int]) -> PlacedTexts:
     """The column with these of its files read, if they had been left out."""
     sources = list(column.sources)
     for number in wanted:
         file = sources[number].file
         if file is not None and sources[number].opened.value is None:
-            sources[number] = await read_texts(doors, objects, file)
+            sources[number] = await read_texts(runtime, objects, file)
     return PlacedTexts(sources, Column(column.places, column.valid))
 
 
-async def read_texts(doors: Doors, objects: ObjectStore, file: TextFile) -> Texts:
+async def read_texts(runtime: Runtime, objects: ObjectStore, file: TextFile) -> Texts:
     """Verify and map a file of texts. CorruptedError; ObjectNotFoundError."""
-    data = await map_verified(doors, objects, file.file)
+    data = await map_verified(runtime, objects, file.file)
     return Texts(HeldFile(open_texts(data, file.file.key)), file)
 
 
@@ -128,29 +128,29 @@ def _is_unfilled(data: SegmentData, field: FieldSchema) -> bool:
 
 
 async def open_segment(
-    doors: Doors, objects: ObjectStore, entry: SegmentEntry, schema: CollectionSchema, *, reads_texts: bool = True
+    runtime: Runtime, objects: ObjectStore, entry: SegmentEntry, schema: CollectionSchema, *, reads_texts: bool = True
 ) -> SealedSegment:
     """Verify and map a segment's data files, and hold them open. Without `reads_texts`, texts that stand apart can only
     be handed on by `write_segment`. CorruptedError; ObjectNotFoundError."""
-    scalars = await map_verified(doors, objects, entry.scalars)
+    scalars = await map_verified(runtime, objects, entry.scalars)
     vectors = {
-        field_id: HeldFile(opened_vectors(file, await map_verified(doors, objects, file)))
+        field_id: HeldFile(opened_vectors(file, await map_verified(runtime, objects, file)))
         for field_id, file in entry.vectors.items()
     }
 
     texts = {
-        field_id: [await read_texts(doors, objects, one) if reads_texts else Texts(Unread(), one) for one in files]
+        field_id: [await read_texts(runtime, objects, one) if reads_texts else Texts(Unread(), one) for one in files]
         for field_id, files in entry.texts.items()
     }
 
     def opened() -> SealedSegment:
         return SealedSegment(entry, schema, HeldFile(ScalarFile(scalars, entry.scalars.key)), vectors, texts=texts)
 
-    return await doors.compute.run_io(opened)
+    return await runtime.compute.run_io(opened)
 
 
 async def load_segment(
-    doors: Doors,
+    runtime: Runtime,
     objects: ObjectStore,
     files: ShelvedFiles,
     entry: SegmentEntry,
@@ -159,14 +159,14 @@ async def load_segment(
 ) -> SealedSegment:
     """A segment whose data files are among `files` and come when they are asked for. Vectors of the fields `in_memory`
     are copied into memory of this process then. Errors of `ShelvedFiles.read`."""
-    run_io, far_rows = doors.compute.run_io, dict[int, FarRows]()
+    run_io, far_rows = runtime.compute.run_io, dict[int, FarRows]()
 
     def opened_vectors_of(field_id: int, data: memoryview) -> VectorFile:
         file = entry.vectors[field_id]
         opened = opened_vectors(file, data, is_copied=field_id in in_memory)
         values = opened.column.values
-        if files.shelf.is_limited and isinstance(values, np.ndarray) and field_id not in far_rows:
-            far_rows[field_id] = FarRows(objects, files.shelf.kept_pieces, file, memoryview(opened.data), values)
+        if files.file_cache.is_limited and isinstance(values, np.ndarray) and field_id not in far_rows:
+            far_rows[field_id] = FarRows(objects, files.file_cache.kept_pieces, file, memoryview(opened.data), values)
         return opened
 
     def shelved(one: TextFile) -> Texts:
@@ -187,11 +187,13 @@ def opened_vectors(file: FileRef, data: memoryview, *, is_copied: bool = False) 
     return VectorFile(open_vectors(data, file.key), data)
 
 
-async def fold_deletes(doors: Doors, objects: ObjectStore, segment: SealedSegment, manifest: Manifest) -> None:
+async def fold_deletes(runtime: Runtime, objects: ObjectStore, segment: SealedSegment, manifest: Manifest) -> None:
     """Apply every delete that the manifest holds and the segment lacks. CorruptedError; ObjectNotFoundError."""
     for file in manifest.deletes:
         if file.through > segment.deletes_through:
-            data = await read_verified(doors, objects, file.file)
-            deletes = await run_weighed(doors.compute, _DELETE_BYTE_US * len(data), decode_deletes, data, file.file.key)
+            data = await read_verified(runtime, objects, file.file)
+            deletes = await run_weighed(
+                runtime.compute, _DELETE_BYTE_US * len(data), decode_deletes, data, file.file.key
+            )
             segment.apply_deletes(deletes, file.through)
     segment.deletes_through = max(segment.deletes_through, manifest.flushed_through)

@@ -110,12 +110,12 @@ class Data:
         return self._truths[metric]
 
     def _scored(self, metric: Metric) -> np.ndarray:
-        """A metric of another package is its own twin; `conformance_metric` checks it."""
+        """A metric of another package is its own reference; `conformance_metric` checks it."""
         if metric.extension is not None:
             return np.array([metric.extension.scores(query, self.buildable) for query in self.queries], np.float64)
         if self.is_binary:
-            return twin_bit_scores(self.stored, self.queries, metric)
-        return twin_scores(as_float32(self.stored), self.queries, metric)
+            return reference_bit_scores(self.stored, self.queries, metric)
+        return reference_scores(as_float32(self.stored), self.queries, metric)
 
 
 @dataclass(frozen=True)
@@ -203,7 +203,7 @@ def data_of(data_type: DataType, rows: int = ROWS) -> Data:
     return Data(values, queries)
 
 
-def twin_bit_scores(vectors: np.ndarray, queries: np.ndarray, metric: Metric) -> np.ndarray:
+def reference_bit_scores(vectors: np.ndarray, queries: np.ndarray, metric: Metric) -> np.ndarray:
     """Every score (q, n) of vectors of bits, from the definition; signatures are numbers of 8 bits."""
     if metric is Metric.MHJACCARD:
         return np.asarray((vectors == queries[:, None]).mean(axis=2))
@@ -215,7 +215,7 @@ def twin_bit_scores(vectors: np.ndarray, queries: np.ndarray, metric: Metric) ->
     return np.where(either > 0, 1 - both / np.maximum(either, 1), 0.0)
 
 
-def twin_scores(vectors: Floats, queries: Floats, metric: Metric) -> np.ndarray:
+def reference_scores(vectors: Floats, queries: Floats, metric: Metric) -> np.ndarray:
     """Every score (q, n), in float64, straight from the definition."""
     x, q = vectors.astype(np.float64), queries.astype(np.float64)
     if metric is Metric.L2:
@@ -226,7 +226,7 @@ def twin_scores(vectors: Floats, queries: Floats, metric: Metric) -> np.ndarray:
     return np.asarray(q @ x.T)
 
 
-def twin_best(scores: np.ndarray, k: int, metric: Metric, keep: Bools | None = None) -> Rows:
+def reference_best(scores: np.ndarray, k: int, metric: Metric, keep: Bools | None = None) -> Rows:
     """The k best kept rows (q, k), -1 where there are no more; `keep` is (n,), or (q, n)."""
     badness = -scores if metric.larger_is_better else scores.copy()
     kept = np.ones(scores.shape[1], np.bool_) if keep is None else keep

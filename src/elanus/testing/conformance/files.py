@@ -1,4 +1,4 @@
-"""What every `doors.Files` promises, as functions of an empty folder on it, whatever the file system lacks.
+"""What every `runtime.Files` promises, as functions of an empty folder on it, whatever the file system lacks.
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 def test_real_disk(case, tmp_path): case(PosixFiles(), str(tmp_path))

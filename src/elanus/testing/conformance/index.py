@@ -1,4 +1,4 @@
-"""What every index with a file of its own must do, checked against a twin that computes everything in float64.
+"""What every index with a file of its own must do, checked against a reference that computes everything in float64.
 
 A test module calls `check_index(case)` for every case of `index_cases()`; who writes an index type of their own calls
 it with cases of theirs, and has a type that Elanus can serve when nothing is raised. Nothing here knows what an index
@@ -38,7 +38,7 @@ from elanus.testing.conformance.datasets import (
     assert_well_formed,
     data_of,
     recall_by_score,
-    twin_best,
+    reference_best,
 )
 from elanus.testing.conformance.filtered_search import RECALL_MIN, SHARES, K, Subject, check_uncorrelated
 
@@ -162,7 +162,7 @@ def check_search_and_effort(case: IndexCase) -> None:
     index, scores = opened(case), data.scores(case.metric)
     assert (index.index_type, index.metric) == (case.index_type, case.metric)
     assert (index.row_count, index.dimension) == data.shape
-    truth = twin_best(scores, K, case.metric)
+    truth = reference_best(scores, K, case.metric)
     recalls = []
     for params in (case.weak, case.strong):
         found = nearest(index, case.column, VectorSearch(data.queries, K, case.metric), K, params)

@@ -1,4 +1,5 @@
-"""What every MetaStore must do: cases that a test runs on each implementation, and a dumb twin for random histories.
+"""What every MetaStore must do: cases that a test runs on each implementation, and a dumb reference for random
+histories.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
     def test_conforms(case): asyncio.run(with_my_store(case))
@@ -42,7 +43,7 @@ from elanus.testing.conformance.cases import raises
 
 
 class ManualClock:
-    """A `doors.Clock` that stands still until told to move."""
+    """A `runtime.Clock` that stands still until told to move."""
 
     def __init__(self) -> None:
         self._now_s = 1_000.0
@@ -436,7 +437,7 @@ def histories() -> st.SearchStrategy[list[Step]]:
 
 
 @dataclass
-class Twin:
+class Reference:
     """A MetaStore as one would write it on the back of an envelope."""
 
     revision: int
@@ -466,23 +467,24 @@ class Twin:
         return True
 
 
-async def check_history(store: MetaStore, history: Sequence[Step]) -> Twin:
-    """Play the history on the store and on the twin; they agree after every step and on the whole log. The twin."""
+async def check_history(store: MetaStore, history: Sequence[Step]) -> Reference:
+    """Play the history on the store and on the reference; they agree after every step and on the whole log. The
+    reference."""
     taken = await store.snapshot("")
     start = taken.revision
-    twin = Twin(start, {item.key: item for item in taken.items})
+    reference = Reference(start, {item.key: item for item in taken.items})
     for step in history:
         compares = [_shifted(compare, start) for compare in step.compares]
         result = await store.transact(compares, step.operations)
-        assert result.succeeded == twin.transact(compares, step.operations), step
-        assert result.revision == twin.revision
+        assert result.succeeded == reference.transact(compares, step.operations), step
+        assert result.revision == reference.revision
         for prefix in ("", "a", "a/", "b/é"):
-            expected = [twin.items[key] for key in sorted(twin.items) if key.startswith(prefix)]
+            expected = [reference.items[key] for key in sorted(reference.items) if key.startswith(prefix)]
             assert await store.range(prefix) == expected
         for key in ("a", "b"):
-            assert await store.get(key) == twin.items.get(key)
-    await _check_watch(store, twin, start)
-    return twin
+            assert await store.get(key) == reference.items.get(key)
+    await _check_watch(store, reference, start)
+    return reference
 
 
 def _shifted(compare: Compare, start: int) -> Compare:
@@ -492,12 +494,12 @@ def _shifted(compare: Compare, start: int) -> Compare:
     return Compare(compare.key, compare.field, compare.operand + start)
 
 
-async def _check_watch(store: MetaStore, twin: Twin, start: int) -> None:
-    """Watching from the start and from the middle tells what the twin logged."""
-    for after in {start, (start + twin.revision) // 2}:
+async def _check_watch(store: MetaStore, reference: Reference, start: int) -> None:
+    """Watching from the start and from the middle tells what the reference logged."""
+    for after in {start, (start + reference.revision) // 2}:
         for prefix in ("", "a/"):
             expected = []
-            for batch in twin.log:
+            for batch in reference.log:
                 events = tuple(event for event in batch.events if event.key.startswith(prefix))
                 if batch.revision > after and events:
                     expected.append(WatchBatch(batch.revision, events))

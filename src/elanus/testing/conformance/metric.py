@@ -1,4 +1,4 @@
-"""What a metric of another package must do to be served, checked against a twin of one pair in float64.
+"""What a metric of another package must do to be served, checked against a reference of one pair in float64.
 
 Who writes a metric calls `check_metric` with its name, once the package is installed.
 """
@@ -16,33 +16,33 @@ from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.vectors import Vectors, as_float32
 from elanus.model.metrics import MetricExtension, find_metric_extension
 from elanus.model.types import DataType, Metric
-from elanus.testing.conformance.datasets import DENSE_TYPES, assert_well_formed, data_of, twin_best
+from elanus.testing.conformance.datasets import DENSE_TYPES, assert_well_formed, data_of, reference_best
 from elanus.testing.conformance.filtered_search import SHARES, K
 
-Twin = Callable[[np.ndarray, np.ndarray], float]
+Reference = Callable[[np.ndarray, np.ndarray], float]
 """The score of two vectors, float64 (dim,)."""
 TOLERANCE: Final = 1e-4
 QUERIES: Final = 6
 
 
-def check_metric(name: str, twin: Twin) -> None:
+def check_metric(name: str, reference: Reference) -> None:
     """AssertionError, with what is wrong, if the installed metric of that name cannot be served."""
     assert name not in Metric.__members__, f"{name} is a metric of Elanus, which cannot be replaced"
     extension = find_metric_extension(name)
     assert extension is not None, f"no installed package has an entry point {name} in elanus.metrics"
     assert isinstance(extension.larger_is_better, bool)
     assert extension.float_ns > 0
-    check_scores(extension, twin)
+    check_scores(extension, reference)
     for data_type in DENSE_TYPES:
-        check_search(name, twin, data_type)
+        check_search(name, reference, data_type)
 
 
-def check_scores(extension: MetricExtension, twin: Twin) -> None:
+def check_scores(extension: MetricExtension, reference: Reference) -> None:
     """Blocks of every size, vectors of zeros and equal ones: each row scores what it scores alone."""
     data = data_of(DataType.FLOAT_VECTOR)
     vectors, query = as_float32(data.stored), data.queries[0]
     untouched = vectors.copy(), query.copy()
-    wanted = _twin_scores(vectors, query[None], twin)[0]
+    wanted = _reference_scores(vectors, query[None], reference)[0]
     for count in (0, 1, 2, 7, len(vectors)):
         scores = np.asarray(extension.scores(query, vectors[:count]))
         assert scores.shape == (count,), f"scores of {count} vectors have shape {scores.shape}"
@@ -56,13 +56,13 @@ def check_scores(extension: MetricExtension, twin: Twin) -> None:
     assert np.asarray(extension.scores(wide[0], wide)).shape == (2,)
 
 
-def check_search(name: str, twin: Twin, data_type: DataType) -> None:
+def check_search(name: str, reference: Reference, data_type: DataType) -> None:
     """Behind the planner: the best rows, best first, under every mask and in a range, for k beyond the rows too."""
     metric, data = Metric(name), data_of(data_type)
     column = as_compared(Vectors(data.stored), metric, {})
     assert isinstance(column, ComparedVectors)
     queries = data.queries[:QUERIES]
-    scores = _twin_scores(as_float32(data.stored), queries, twin)
+    scores = _reference_scores(as_float32(data.stored), queries, reference)
     random = np.random.default_rng(5)
     for share in (0.0, *SHARES):
         keep = random.random(len(column)) < share
@@ -70,7 +70,7 @@ def check_search(name: str, twin: Twin, data_type: DataType) -> None:
             found = search_planned(None, column, VectorSearch(queries, k, metric), RowMask.of(keep))
             assert_well_formed(found, scores, k, metric, keep)
             assert ((found.rows >= 0).sum(axis=1) == min(k, keep.sum())).all()
-            truth = np.sort(np.take_along_axis(scores, twin_best(scores, k, metric, keep), axis=1), axis=1)
+            truth = np.sort(np.take_along_axis(scores, reference_best(scores, k, metric, keep), axis=1), axis=1)
             own = np.sort(np.take_along_axis(scores, found.rows, axis=1), axis=1)
             present = min(k, int(keep.sum()))
             if present == k:
@@ -81,6 +81,6 @@ def check_search(name: str, twin: Twin, data_type: DataType) -> None:
     assert (inside > radius if metric.larger_is_better else inside < radius).all()
 
 
-def _twin_scores(vectors: Floats, queries: Floats, twin: Twin) -> np.ndarray:
+def _reference_scores(vectors: Floats, queries: Floats, reference: Reference) -> np.ndarray:
     x, q = vectors.astype(np.float64), queries.astype(np.float64)
-    return np.array([[twin(query, vector) for vector in x] for query in q])
+    return np.array([[reference(query, vector) for vector in x] for query in q])

@@ -1,4 +1,4 @@
-"""What every ObjectStore must do: cases that a test runs on each implementation, and a dict as twin of histories.
+"""What every ObjectStore must do: cases that a test runs on each implementation, and a dict as reference of histories.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
     def test_conforms(case): asyncio.run(case(my_empty_store))
@@ -227,19 +227,19 @@ def histories(*, nested: bool = True) -> st.SearchStrategy[list[Step]]:
 
 async def check_history(store: ObjectStore, history: Sequence[Step]) -> dict[str, bytes]:
     """Play the history on an empty store and on a dict; they agree after every step. The dict."""
-    twin: dict[str, bytes] = {}
+    reference: dict[str, bytes] = {}
     for step in history:
         if step.content is None:
             await store.delete(step.key)
-            twin.pop(step.key, None)
-        elif twin.get(step.key, step.content) == step.content:
+            reference.pop(step.key, None)
+        elif reference.get(step.key, step.content) == step.content:
             await store.put(step.key, step.content)
-            twin[step.key] = step.content
+            reference[step.key] = step.content
         else:
             await raises(ObjectExistsError, store.put(step.key, step.content))
-        assert await contents(store) == twin
-        assert await store.list("a/") == sorted(key for key in twin if key.startswith("a/"))
-    return twin
+        assert await contents(store) == reference
+        assert await store.list("a/") == sorted(key for key in reference if key.startswith("a/"))
+    return reference
 
 
 async def contents(store: ObjectStore) -> dict[str, bytes]:

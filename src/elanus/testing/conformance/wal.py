@@ -1,9 +1,10 @@
 """What every `wal.log.Log` promises, as coroutines of a harness; one suite for all of them.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
-    def test_memory(case): run(lambda doors: case(MemoryHarness(doors)))
+    def test_memory(case): run(lambda runtime: case(MemoryHarness(runtime)))
 
-`Twin` is the plain list against which a log on a disk that forgets is driven through any sequence of steps and cuts.
+`Reference` is the plain list against which a log on a disk that forgets is driven through any sequence of steps and
+cuts.
 """
 
 from __future__ import annotations
@@ -360,7 +361,7 @@ CASES: Final[list[Case]] = [
 
 
 @dataclass(slots=True)
-class Twin:
+class Reference:
     """A plain list of what a log must hold: batches that are certain, then batches that may or may not be there."""
 
     certain: list[tuple[Position, tuple[bytes, ...]]] = field(default_factory=list)
@@ -414,9 +415,9 @@ class Twin:
 
 @dataclass(slots=True)
 class Flight:
-    """Appends of one writer, in flight at once, whose answers are told to a twin."""
+    """Appends of one writer, in flight at once, whose answers are told to a reference."""
 
-    twin: Twin
+    reference: Reference
     writer: LogWriter
     next_sequence: int = 0
 
@@ -429,9 +430,9 @@ class Flight:
             self.next_sequence += 1
             if isinstance(answer, Position):
                 assert answer == position and healthy, "an append was acknowledged out of order"
-                self.twin.appended(answer, batch)
+                self.reference.appended(answer, batch)
                 continue
             healthy = False
             if not isinstance(answer, ElanusError) or isinstance(answer, OutcomeUnknownError):
-                self.twin.uncertain(position, batch)
+                self.reference.uncertain(position, batch)
         return healthy

@@ -1,4 +1,4 @@
-"""A disk in memory that forgets what was not synced, tears, fills up and fails: the fake behind `doors.Files`.
+"""A disk in memory that forgets what was not synced, tears, fills up and fails: the fake behind `runtime.Files`.
 
 It passes the same suite as the real disk (`testing.conformance_files`), and models what a test must not be able to
 ignore:
@@ -82,7 +82,7 @@ def _split(path: str) -> tuple[str, str]:
 
 
 class _AppendFile:
-    """`doors.AppendFile` on the disk in memory."""
+    """`runtime.AppendFile` on the disk in memory."""
 
     __slots__ = ("_content", "_dead", "_disk", "_life", "_path")
 
@@ -147,7 +147,7 @@ class _ReadFile:
 
 
 class ForgettingDisk:
-    """`doors.Files` in memory. `hook` sees every point; `capacity_bytes` bounds the sum of all visible files."""
+    """`runtime.Files` in memory. `hook` sees every point; `capacity_bytes` bounds the sum of all visible files."""
 
     def __init__(self, *, hook: Hook | None = None, capacity_bytes: int = UNBOUNDED, hard_links: bool = True) -> None:
         self.hook = hook

@@ -18,7 +18,7 @@ from typing import Final
 
 from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.limits import KIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Beginning, Offset
 
@@ -83,8 +83,8 @@ class Trouble:
 class HostileBroker:
     """`topic.Broker` as one process sees it."""
 
-    def __init__(self, doors: Doors, shared: StoredTopics, trouble: Trouble, message_bytes_max: int = KIB) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, shared: StoredTopics, trouble: Trouble, message_bytes_max: int = KIB) -> None:
+        self._runtime = runtime
         self._shared = shared
         self._trouble = trouble
         self._message_bytes_max = message_bytes_max
@@ -94,7 +94,9 @@ class HostileBroker:
         """See Broker."""
         if pchannel not in self._topics:
             stored = self._shared.setdefault(pchannel, StoredTopic())
-            self._topics[pchannel] = HostileTopic(self._doors, pchannel, stored, self._trouble, self._message_bytes_max)
+            self._topics[pchannel] = HostileTopic(
+                self._runtime, pchannel, stored, self._trouble, self._message_bytes_max
+            )
         return self._topics[pchannel]
 
 
@@ -102,11 +104,11 @@ class HostileTopic:
     """`topic.Topic` as one process sees it."""
 
     def __init__(
-        self, doors: Doors, name: str, stored: StoredTopic, trouble: Trouble, message_bytes_max: int = KIB
+        self, runtime: Runtime, name: str, stored: StoredTopic, trouble: Trouble, message_bytes_max: int = KIB
     ) -> None:
         self.name = name
         self.message_bytes_max = message_bytes_max
-        self._doors = doors
+        self._runtime = runtime
         self._stored = stored
         self._trouble = trouble
         self._waiting: deque[tuple[bytes, asyncio.Future[Offset | None]]] = deque()
@@ -120,7 +122,7 @@ class HostileTopic:
         self._waiting.append((message, answer))
         if not self._sending:
             self._sending = True
-            self._doors.tasks.spawn(self._send_all(), name=f"send to {self.name}")
+            self._runtime.tasks.spawn(self._send_all(), name=f"send to {self.name}")
         return answer
 
     async def beginning(self) -> Beginning:
@@ -130,7 +132,7 @@ class HostileTopic:
 
     def read(self, start: Offset) -> HostileReader:
         """See Topic."""
-        return HostileReader(self._doors, self.name, self._stored, self._trouble, start)
+        return HostileReader(self._runtime, self.name, self._stored, self._trouble, start)
 
     async def truncate(self, before: Offset) -> None:
         """See Topic."""
@@ -144,8 +146,8 @@ class HostileTopic:
 
     async def _travel(self) -> None:
         """StorageError when the broker stays away."""
-        clock = self._doors.clock
-        await clock.sleep(self._trouble.delay_s * self._doors.random.uniform())
+        clock = self._runtime.clock
+        await clock.sleep(self._trouble.delay_s * self._runtime.random.uniform())
         gives_up_s = clock.monotonic_s() + GIVE_UP_S
         while self._trouble.away:
             self._trouble.struck("away")
@@ -154,7 +156,7 @@ class HostileTopic:
             await clock.sleep(AWAY_POLL_S)
 
     def _strikes(self, what: str, likely: float) -> bool:
-        if self._doors.random.uniform() >= likely:
+        if self._runtime.random.uniform() >= likely:
             return False
         self._trouble.struck(what)
         return True
@@ -170,24 +172,24 @@ class HostileTopic:
             if is_lost:
                 self._lose(message, answer)
             else:
-                self._doors.tasks.spawn(self._answer(answer, self._store(message)), name=f"answer of {self.name}")
+                self._runtime.tasks.spawn(self._answer(answer, self._store(message)), name=f"answer of {self.name}")
         self._sending = False
 
     def _store(self, message: bytes) -> Offset | None:
         """Append it, perhaps more than once; what the answer will say."""
-        chance = self._doors.random.below(5) if self._strikes("copies", self._trouble.copies) else -1
+        chance = self._runtime.random.below(5) if self._strikes("copies", self._trouble.copies) else -1
         if chance == 0:  # a new run, as after a change of the serving broker
             self._stored.next = Offset(self._stored.next.run + 1, 0)
         told: Offset | None = self._stored.store(message)
         self._sent.append(message)
         if chance in (1, 2):
-            for again in list(self._sent)[-1 - self._doors.random.below(SENT_AGAIN_MAX) :]:
+            for again in list(self._sent)[-1 - self._runtime.random.below(SENT_AGAIN_MAX) :]:
                 copy = self._stored.store(again)
             told = copy if chance == 2 else told
         return None if chance == 3 else told
 
     def _lose(self, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
-        chance = self._doors.random.below(3)
+        chance = self._runtime.random.below(3)
         if chance == 0:
             self._store(message)
         elif chance == 1:
@@ -196,7 +198,7 @@ class HostileTopic:
 
     def _arrive_late(self, message: bytes) -> None:
         """Even if its sender has ended by then."""
-        delay_s = LATE_DELAYS_MAX * self._trouble.delay_s * self._doors.random.uniform()
+        delay_s = LATE_DELAYS_MAX * self._trouble.delay_s * self._runtime.random.uniform()
         asyncio.get_running_loop().call_later(delay_s, self._stored.store, message, context=contextvars.Context())
 
     async def _answer(self, answer: asyncio.Future[Offset | None], told: Offset | None) -> None:
@@ -216,8 +218,8 @@ class HostileTopic:
 class HostileReader:
     """`topic.TopicReader`."""
 
-    def __init__(self, doors: Doors, name: str, stored: StoredTopic, trouble: Trouble, start: Offset) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, name: str, stored: StoredTopic, trouble: Trouble, start: Offset) -> None:
+        self._runtime = runtime
         self._name = name
         self._stored = stored
         self._trouble = trouble
@@ -226,13 +228,13 @@ class HostileReader:
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
         """See TopicReader."""
         while True:
-            await self._doors.clock.sleep(AWAY_POLL_S if self._trouble.away else 0)
+            await self._runtime.clock.sleep(AWAY_POLL_S if self._trouble.away else 0)
             if self._trouble.away:
                 continue
             if self._stored.deleted is not None and self._next <= self._stored.deleted:
                 raise TruncatedError(f"{self._name}: {self._next} was truncated")
             place = bisect_left(self._stored.offsets, self._next)
-            some = slice(place, place + 1 + self._doors.random.below(MESSAGES_READ_MAX))
+            some = slice(place, place + 1 + self._runtime.random.below(MESSAGES_READ_MAX))
             found = list(zip(self._stored.offsets[some], self._stored.messages[some], strict=True))
             if found:
                 last = found[-1][0]

@@ -7,7 +7,7 @@ when nobody waits for it any more; a put is executed now and once more later; a 
 from __future__ import annotations
 
 from elanus.base.errors import StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, buffers
 
@@ -18,8 +18,8 @@ _Keys = list[str]
 class FaultyObjectStore:
     """`ObjectStore` of one process on a shared `MemoryObjectStore`; `trouble` is the share of calls that meet some."""
 
-    def __init__(self, doors: Doors, shared: MemoryObjectStore, trouble: float, delay_s: float = 0.02) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, shared: MemoryObjectStore, trouble: float, delay_s: float = 0.02) -> None:
+        self._runtime = runtime
         self._shared = shared
         self._trouble = trouble
         self._delay_s = delay_s
@@ -30,7 +30,7 @@ class FaultyObjectStore:
         """See ObjectStore."""
         content = b"".join(buffers(data))
         await self._travel()
-        chance = self._doors.random.uniform()
+        chance = self._runtime.random.uniform()
         if chance < self._trouble / 4:
             raise StorageError("the request was lost")
         if chance < self._trouble / 2:
@@ -45,13 +45,13 @@ class FaultyObjectStore:
 
     def _later(self, key: str, content: bytes) -> None:
         async def execute() -> None:
-            await self._doors.clock.sleep(self._doors.random.uniform() * 40 * self._delay_s)
+            await self._runtime.clock.sleep(self._runtime.random.uniform() * 40 * self._delay_s)
             try:
                 await self._shared.put(key, content)
             except ObjectExistsError:
                 return
 
-        self._doors.tasks.spawn(execute(), name=f"late put {key}")
+        self._runtime.tasks.spawn(execute(), name=f"late put {key}")
 
     async def get(self, key: str) -> bytes:
         """See ObjectStore."""
@@ -88,10 +88,10 @@ class FaultyObjectStore:
 
     async def _ask(self) -> None:
         await self._travel()
-        if self._doors.random.uniform() < self._trouble / 8:
+        if self._runtime.random.uniform() < self._trouble / 8:
             raise StorageError("the request or its reply was lost")
 
     async def _travel(self) -> None:
-        await self._doors.clock.sleep(self._delay_s * self._doors.random.uniform())
+        await self._runtime.clock.sleep(self._delay_s * self._runtime.random.uniform())
         while self.stopped:
-            await self._doors.clock.sleep(self._delay_s)
+            await self._runtime.clock.sleep(self._delay_s)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.model.segment import FileRef
 from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
@@ -44,17 +44,17 @@ class CachingRoles(Roles):
 
     cache_bytes_max = CACHE_BYTES_MAX
 
-    def __init__(self, footing: Footing) -> None:
-        super().__init__(footing)
+    def __init__(self, context: ProcessContext) -> None:
+        super().__init__(context)
         self.caches: list[CachedObjectStore] = []
 
     def query(self) -> QueryNode:
         """A query node, with a cache of its own."""
-        footing = self.footing
+        context = self.context
         limits = CacheLimits(disk_bytes_max=self.cache_bytes_max, memory_bytes_max=0, memory_object_bytes_max=-1)
-        cache = OverwritingCache(footing.doors, footing.objects, f"/cache-{len(self.caches)}", limits)
+        cache = OverwritingCache(context.runtime, context.objects, f"/cache-{len(self.caches)}", limits)
         cache.lent = {}
         cache.prepare()
         self.caches.append(cache)
-        interim = footing.settings.index.interim_enabled
-        return self.query_kind(footing.doors, cache, self.execution, interim_indexes=interim)
+        interim = context.settings.index.interim_enabled
+        return self.query_kind(context.runtime, cache, self.execution, interim_indexes=interim)

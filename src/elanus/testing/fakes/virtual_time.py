@@ -1,4 +1,4 @@
-"""Virtual doors for one test: time that jumps, seeded chance, compute that runs inline.
+"""Virtual runtime for one test: time that jumps, seeded chance, compute that runs inline.
 
 `run(main, seed=…)` runs a coroutine on an event loop whose clock stands still while anything can run and jumps to the
 next timer when nothing can. So sleeps are free, timeouts exact, and the same seed gives the same run. A loop with
@@ -13,7 +13,7 @@ import selectors
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from elanus.base.runtime.interfaces import Doors, Files
+from elanus.base.runtime.interfaces import Files, Runtime
 from elanus.base.runtime.tasks import LoopTasks, OnFailure
 from elanus.testing.fakes.disk import ForgettingDisk
 
@@ -58,7 +58,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class VirtualClock:
-    """`doors.Clock` of the running virtual loop. `skew_ms` moves the wall clock only."""
+    """`runtime.Clock` of the running virtual loop. `skew_ms` moves the wall clock only."""
 
     def __init__(self) -> None:
         self.skew_ms = 0
@@ -74,7 +74,7 @@ class VirtualClock:
 
 
 class SeededRandom:
-    """`doors.Random` from one integer."""
+    """`runtime.Random` from one integer."""
 
     def __init__(self, seed: int) -> None:
         self._generator = random.Random(seed)
@@ -90,7 +90,7 @@ class SeededRandom:
 
 
 class InlineCompute:
-    """`doors.Compute` on the loop itself. It gives way a drawn number of times, so that seeds reorder what races."""
+    """`runtime.Compute` on the loop itself. It gives way a drawn number of times, so that seeds reorder what races."""
 
     def __init__(self, seed: int) -> None:
         self._generator = random.Random(seed)
@@ -120,9 +120,9 @@ class Failures:
         self.errors.append((name, error))
 
 
-def virtual_doors(seed: int = 0, *, files: Files | None = None, on_failure: OnFailure | None = None) -> Doors:
-    """Doors for use inside `run`; the disk is a new ForgettingDisk unless one is given."""
-    return Doors(
+def virtual_runtime(seed: int = 0, *, files: Files | None = None, on_failure: OnFailure | None = None) -> Runtime:
+    """Runtime for use inside `run`; the disk is a new ForgettingDisk unless one is given."""
+    return Runtime(
         clock=VirtualClock(),
         random=SeededRandom(seed),
         tasks=LoopTasks(on_failure or Failures()),
@@ -131,15 +131,15 @@ def virtual_doors(seed: int = 0, *, files: Files | None = None, on_failure: OnFa
     )
 
 
-def run(main: Callable[[Doors], Awaitable[T]], seed: int = 0, *, files: Files | None = None) -> T:
-    """Run `main(doors)` in virtual time. An unexpected failure of any spawned task is raised in the end, or at once if
-    everybody else waits for it in vain."""
+def run(main: Callable[[Runtime], Awaitable[T]], seed: int = 0, *, files: Files | None = None) -> T:
+    """Run `main(runtime)` in virtual time. An unexpected failure of any spawned task is raised in the end, or at once
+    if everybody else waits for it in vain."""
     failures = Failures()
     results: list[T] = []
 
     async def outer() -> None:
         # Not as the task's result: the runner has a task written out whenever it sets a handler of signals.
-        results.append(await main(virtual_doors(seed, files=files, on_failure=failures)))
+        results.append(await main(virtual_runtime(seed, files=files, on_failure=failures)))
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         try:

@@ -22,9 +22,9 @@ import msgspec
 
 from elanus.app.config.settings import AccessSettings, ClusterSettings, Settings
 from elanus.app.distributed.member import ClusterProcess
-from elanus.app.server.roles import Footing, MakeRoles, Roles
+from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import OutcomeUnknownError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import LoopTasks
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.meta.local import LocalMetaStore
@@ -157,7 +157,7 @@ class Member:
     """A process and what is its own."""
 
     name: str
-    doors: Doors
+    runtime: Runtime
     tasks: LoopTasks
     meta: GatedMeta
     log: RecordingLog
@@ -180,8 +180,8 @@ class ClusterWorld:
         self._seed = seed
         self._count = 0
         self.tasks = LoopTasks(self._on_failure)
-        self._ground = self._doors(self.tasks)
-        self.meta: MetaStore = LocalMetaStore(self._ground, State(), None)
+        self._backend = self._runtime(self.tasks)
+        self.meta: MetaStore = LocalMetaStore(self._backend, State(), None)
         self.objects = RecordingObjects(MemoryObjectStore(), self.object_history)
         self._log = MemoryLog(self.tasks)
 
@@ -189,10 +189,10 @@ class ClusterWorld:
         self.failures.append((name, error))
         self.died.set()
 
-    def _doors(self, tasks: LoopTasks) -> Doors:
+    def _runtime(self, tasks: LoopTasks) -> Runtime:
         self._count += 1
         seed = self._seed * 1000 + self._count
-        return Doors(self.clock, SeededRandom(seed), tasks, InlineCompute(seed), ForgettingDisk())
+        return Runtime(self.clock, SeededRandom(seed), tasks, InlineCompute(seed), ForgettingDisk())
 
     # --- life -------------------------------------------------------------------------------------------------------
     async def start(self) -> None:
@@ -212,14 +212,14 @@ class ClusterWorld:
             number += 1
         name = f"{role} {number}"
         tasks = LoopTasks(self._on_failure)
-        doors = self._doors(tasks)
+        runtime = self._runtime(tasks)
         meta = GatedMeta(self.meta)
         log = RecordingLog(self._log, self.log_history)
-        events = Events(doors.clock.now_ms, level=Level.ERROR, sink=discard)
-        footing = Footing(doors, meta, self.objects, log, events, self.options.settings(), lambda: 1 << 40)
+        events = Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard)
+        context = ProcessContext(runtime, meta, self.objects, log, events, self.options.settings(), lambda: 1 << 40)
         transport = self.network.transport(tasks, name, codec=self.options.codec)
-        process = await ClusterProcess.start(self._make(footing), transport, role)
-        self.members[name] = Member(name, doors, tasks, meta, log, process)
+        process = await ClusterProcess.start(self._make(context), transport, role)
+        self.members[name] = Member(name, runtime, tasks, meta, log, process)
         return self.members[name]
 
     async def kill(self, name: str) -> None:
@@ -315,7 +315,7 @@ class Whole:
 
     def __init__(self, world: ClusterWorld) -> None:
         self._world = world
-        self.doors = next(iter(world.members.values())).doors
+        self.runtime = next(iter(world.members.values())).runtime
         self.meta = world.meta
         self.objects = world.objects
         self.log = next(iter(world.members.values())).log

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 from elanus.app.config.settings import CompactionSettings, LogSettings, SegmentSettings, Settings, StorageSettings
-from elanus.app.server.roles import Footing, Roles
+from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.query.node import QueryNode
@@ -63,46 +63,46 @@ class Options(StoreOptions, frozen=True, kw_only=True):
 class Parts:
     """See the module's head; override a method to break what it makes."""
 
-    async def objects(self, doors: Doors, folder: str, on_failure: Callable[[StorageError], None]) -> ObjectStore:
+    async def objects(self, runtime: Runtime, folder: str, on_failure: Callable[[StorageError], None]) -> ObjectStore:
         """The object store."""
-        return await open_posix(doors, f"{folder}/objects", on_failure)
+        return await open_posix(runtime, f"{folder}/objects", on_failure)
 
-    def log(self, doors: Doors, folder: str, options: Options) -> Log:
+    def log(self, runtime: Runtime, folder: str, options: Options) -> Log:
         """The log."""
-        return FileLog(doors, f"{folder}/wal", file_bytes_max=options.log_file_bytes_max)
+        return FileLog(runtime, f"{folder}/wal", file_bytes_max=options.log_file_bytes_max)
 
     def streaming(self, *arguments: Any) -> StreamingNode:
         """The streaming node."""
         return StreamingNode(*arguments)
 
-    def query(self, doors: Doors, objects: ObjectStore, execution: Execution) -> QueryNode:
+    def query(self, runtime: Runtime, objects: ObjectStore, execution: Execution) -> QueryNode:
         """A query node."""
-        return QueryNode(doors, objects, execution)
+        return QueryNode(runtime, objects, execution)
 
-    def data(self, doors: Doors, objects: ObjectStore) -> DataNode:
+    def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
         """The data node."""
-        return DataNode(doors, objects, 1)
+        return DataNode(runtime, objects, 1)
 
     def leader(self, leader: Leader) -> Leader:
         """The elected coordinator, before it starts."""
         return leader
 
-    def __call__(self, footing: Footing) -> Roles:
+    def __call__(self, context: ProcessContext) -> Roles:
         """The roles by these methods."""
-        return _RolesOfParts(self, footing)
+        return _RolesOfParts(self, context)
 
 
 class _RolesOfParts(Roles):
-    def __init__(self, parts: Parts, footing: Footing) -> None:
-        super().__init__(footing)
+    def __init__(self, parts: Parts, context: ProcessContext) -> None:
+        super().__init__(context)
         self._parts = parts
         self.streaming_kind = parts.streaming
 
     def query(self) -> QueryNode:
-        return self._parts.query(self.footing.doors, self.footing.objects, self.execution)
+        return self._parts.query(self.context.runtime, self.context.objects, self.execution)
 
     def data(self) -> DataNode:
-        return self._parts.data(self.footing.doors, self.footing.objects)
+        return self._parts.data(self.context.runtime, self.context.objects)
 
     def leader(self, *arguments: Any) -> Leader:
         return self._parts.leader(super().leader(*arguments))

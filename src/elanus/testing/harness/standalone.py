@@ -1,9 +1,9 @@
-"""The whole of Elanus in one process for tests: every role, wired as in the standalone shape, on doors of the test's
+"""The whole of Elanus in one process for tests: every role, wired as in the standalone shape, on runtime of the test's
 choice, by direct calls or with each role behind the contracts' codec.
 
 A `World` is what outlives a process (disk, catalog, chance) and the process now running in it. It can be stopped,
 killed and cut off from power, and started again. Its roles are made by `app.roles.Roles`, as everywhere; a test that
-wants one of them broken overrides the method that makes it, and one that wants another store changes the footing.
+wants one of them broken overrides the method that makes it, and one that wants another store changes the context.
 
     async def scenario(world: World) -> None:
         await world.proxy.create_collection(...)
@@ -19,10 +19,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, Protocol, TypeVar, cast
 
-from elanus.app.server.roles import Border, Footing, MakeRoles, Roles, no_border
+from elanus.app.server.roles import Border, MakeRoles, ProcessContext, Roles, no_border
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
-from elanus.base.runtime.system import RealDoors, real_doors
+from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.system import RealRuntime, real_runtime
 from elanus.base.runtime.tasks import LoopTasks
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.meta.local import LocalMetaStore
@@ -38,7 +38,7 @@ from elanus.nodes.protocols.codec import through_codec
 from elanus.nodes.protocols.contracts import Coordinator, Frontend, Streaming
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.query.node import QueryNode
-from elanus.nodes.read_workers.primary import Mirrors
+from elanus.nodes.read_workers.primary import ReadWorkers
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.nodes.streaming.node import StreamingNode
 from elanus.nodes.streaming.read_worker import OriginStreamingNode
@@ -59,25 +59,25 @@ LASTS_S_MAX: Final = 900.0
 
 
 # --- grounds --------------------------------------------------------------------------------------------------------
-class Ground(Protocol):
+class Backend(Protocol):
     """What outlives a process."""
 
     folder: str
 
-    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Doors:
-        """Doors for the next process."""
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Runtime:
+        """Runtime for the next process."""
         ...
 
-    async def meta(self, doors: Doors) -> LocalMetaStore:
+    async def meta(self, runtime: Runtime) -> LocalMetaStore:
         """The catalog, opened by the next process."""
         ...
 
-    def ended(self, doors: Doors) -> None:
+    def ended(self, runtime: Runtime) -> None:
         """That process is gone."""
         ...
 
 
-class VirtualGround:
+class VirtualBackend:
     """A forgetting disk, a catalog in memory that forgets nothing, a clock that jumps, chance from one seed."""
 
     folder = "/store"
@@ -89,18 +89,18 @@ class VirtualGround:
         self._state = State()
         self._lives = 0
 
-    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Doors:
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Runtime:
         self._lives += 1
         seed = self.seed * 1000 + self._lives
         self.disk.make_directory(self.folder)
-        return Doors(self.clock, SeededRandom(seed), LoopTasks(on_failure), InlineCompute(seed), self.disk)
+        return Runtime(self.clock, SeededRandom(seed), LoopTasks(on_failure), InlineCompute(seed), self.disk)
 
-    async def meta(self, doors: Doors) -> LocalMetaStore:
+    async def meta(self, runtime: Runtime) -> LocalMetaStore:
         kept = [item for item in self._state.items.values() if item.lease == NO_LEASE]
         self._state = State(kept, self._state.revision + 1)
-        return LocalMetaStore(doors, self._state, None)
+        return LocalMetaStore(runtime, self._state, None)
 
-    def ended(self, doors: Doors) -> None:
+    def ended(self, runtime: Runtime) -> None:
         self.disk.restart()
 
     def cut_power(self, seed: int) -> None:
@@ -108,20 +108,20 @@ class VirtualGround:
         self.disk = self.disk.crash(seed)
 
 
-class RealGround:
+class RealBackend:
     """A real folder with sqlite, the machine's clock and threads."""
 
     def __init__(self, folder: str) -> None:
         self.folder = folder
 
-    def doors(self, on_failure: Callable[[str, BaseException], None]) -> RealDoors:
-        return real_doors(on_failure, cores=2)
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> RealRuntime:
+        return real_runtime(on_failure, cores=2)
 
-    async def meta(self, doors: Doors) -> LocalMetaStore:
-        return await open_sqlite(doors, f"{self.folder}/meta.db")
+    async def meta(self, runtime: Runtime) -> LocalMetaStore:
+        return await open_sqlite(runtime, f"{self.folder}/meta.db")
 
-    def ended(self, doors: Doors) -> None:
-        cast("RealDoors", doors).close()
+    def ended(self, runtime: Runtime) -> None:
+        cast("RealRuntime", runtime).close()
 
 
 # --- lives ----------------------------------------------------------------------------------------------------------
@@ -129,7 +129,7 @@ class RealGround:
 class Process:
     """The roles of one life."""
 
-    doors: Doors
+    runtime: Runtime
     meta: LocalMetaStore
     objects: ObjectStore
     log: Log
@@ -150,7 +150,7 @@ class Process:
 class World:
     """See the module's head. `parts` makes its roles."""
 
-    ground: VirtualGround | RealGround
+    backend: VirtualBackend | RealBackend
     options: Options = field(default_factory=Options)
     parts: MakeRoles = Roles
     log_history: LogHistory = field(default_factory=LogHistory)
@@ -161,7 +161,7 @@ class World:
     """Where there is one, mirrors may join the running process at `origin`."""
     origin: str = ""
     _process: Process | None = None
-    _starting: Doors | None = None
+    _starting: Runtime | None = None
     _lead: SoleLead | None = None
 
     @property
@@ -188,18 +188,18 @@ class World:
     # --- life -------------------------------------------------------------------------------------------------------
     async def start(self) -> None:
         """Open the store and serve, as `app.standalone` does."""
-        doors = self._starting = self.ground.doors(self._on_failure)
-        meta = await self.ground.meta(doors)
-        roles = self.parts(await self._footing(doors, meta))
-        given = roles.footing
+        runtime = self._starting = self.backend.doors(self._on_failure)
+        meta = await self.backend.meta(runtime)
+        roles = self.parts(await self._context(runtime, meta))
+        given = roles.context
         objects, log = RecordingObjects(given.objects, self.object_history), RecordingLog(given.log, self.log_history)
-        roles.footing = replace(given, objects=objects, log=log)
+        roles.context = replace(given, objects=objects, log=log)
         border: Border = through_codec if self.options.codec else no_border
         mirrors = None if self.transport is None else self._mirrors(self.transport, roles)
         made = roles.together(NODE_ID, self.options.query_nodes, border if mirrors is None else mirrors.border)
         proxy = border(made.proxy, Frontend)
         self._process = Process(
-            doors, meta, objects, log, given.events, proxy, made.streaming, made.query, made.data, made.coordinator
+            runtime, meta, objects, log, given.events, proxy, made.streaming, made.query, made.data, made.coordinator
         )
         self._lead = await roles.lead_alone(NODE_ID, made.coordinator)
         if mirrors is not None and self.transport is not None:
@@ -208,24 +208,26 @@ class World:
             self.origin = await self.transport.serve(cast("dict[type, object]", offered))
 
     @staticmethod
-    def _mirrors(transport: Transport, roles: Roles) -> Mirrors:
-        given = roles.footing
+    def _mirrors(transport: Transport, roles: Roles) -> ReadWorkers:
+        given = roles.context
         log = FedLog(given.log)
-        roles.footing = replace(given, log=log)
+        roles.context = replace(given, log=log)
         roles.streaming_kind = OriginStreamingNode
-        return Mirrors(given.doors, given.events, Manifests(given.doors, given.meta, given.objects), log, transport)
+        return ReadWorkers(
+            given.runtime, given.events, Manifests(given.runtime, given.meta, given.objects), log, transport
+        )
 
-    async def _footing(self, doors: Doors, meta: LocalMetaStore) -> Footing:
-        folder, on_failure = self.ground.folder, partial(self._on_failure, "object store")
+    async def _context(self, runtime: Runtime, meta: LocalMetaStore) -> ProcessContext:
+        folder, on_failure = self.backend.folder, partial(self._on_failure, "object store")
         stores = self.parts if isinstance(self.parts, Parts) else Parts()
-        return Footing(
-            doors,
+        return ProcessContext(
+            runtime,
             meta,
-            await stores.objects(doors, folder, on_failure),
-            stores.log(doors, folder, self.options),
-            Events(doors.clock.now_ms, level=Level.ERROR, sink=discard),
+            await stores.objects(runtime, folder, on_failure),
+            stores.log(runtime, folder, self.options),
+            Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard),
             self.options.settings(),
-            partial(doors.files.free_bytes, folder),
+            partial(runtime.files.free_bytes, folder),
         )
 
     async def stop(self) -> None:
@@ -234,21 +236,21 @@ class World:
         if self._lead is not None and not self.failures:
             await self._lead.leave()
         await process.streaming.close()
-        await self._end(process.doors)
+        await self._end(process.runtime)
         await process.meta.close()
-        self.ground.ended(process.doors)
+        self.backend.ended(process.runtime)
 
     async def kill(self) -> None:
         """End the process as SIGKILL does: no role does anything more."""
-        doors = self._starting
-        assert doors is not None
+        runtime = self._starting
+        assert runtime is not None
         self._process = None
-        await self._end(doors)
-        self.ground.ended(doors)
+        await self._end(runtime)
+        self.backend.ended(runtime)
 
     @staticmethod
-    async def _end(doors: Doors) -> None:
-        await cast("LoopTasks", doors.tasks).cancel_all()
+    async def _end(runtime: Runtime) -> None:
+        await cast("LoopTasks", runtime.tasks).cancel_all()
 
     async def restart(self) -> None:
         """Stop and start."""
@@ -258,14 +260,14 @@ class World:
     async def crash(self, power_seed: int | None = None) -> None:
         """Kill, with a power cut if a seed is given, and start again."""
         await self.kill()
-        if power_seed is not None and isinstance(self.ground, VirtualGround):
-            self.ground.cut_power(power_seed)
+        if power_seed is not None and isinstance(self.backend, VirtualBackend):
+            self.backend.cut_power(power_seed)
         await self.start()
 
     # --- for scenarios ----------------------------------------------------------------------------------------------
     async def sleep(self, seconds: float) -> None:
         """By the world's clock."""
-        await self.process.doors.clock.sleep(seconds)
+        await self.process.runtime.clock.sleep(seconds)
 
     async def settle(self, calm_s: float = 5.0) -> None:
         """Let background work come to rest: no shard's manifest moves for a while."""
@@ -297,7 +299,7 @@ def play(
     check: Callable[[World], Awaitable[None]] | None = None,
 ) -> World:
     """Run a scenario in virtual time on a new world, then `check`; tasks that died unexpectedly fail it."""
-    world = World(VirtualGround(seed), options or Options(), parts or Roles)
+    world = World(VirtualBackend(seed), options or Options(), parts or Roles)
 
     async def main() -> None:
         async with asyncio.timeout(LASTS_S_MAX):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from elanus.base.limits import KIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.testing.fakes.faulty_broker import HostileBroker, StoredTopics, Trouble
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.trace import Trace
@@ -32,9 +32,9 @@ class SimBroker:
 
         return self._troubles.setdefault(host.name, Trouble(delay_s=DELAY_S, struck=struck))
 
-    def log(self, host: Host, doors: Doors) -> BrokerLog:
+    def log(self, host: Host, runtime: Runtime) -> BrokerLog:
         """The log as the host's process has it."""
-        return BrokerLog(doors, HostileBroker(doors, self._topics, self.trouble(host), MESSAGE_BYTES_MAX))
+        return BrokerLog(runtime, HostileBroker(runtime, self._topics, self.trouble(host), MESSAGE_BYTES_MAX))
 
     def calm(self) -> None:
         """Behave towards all."""

@@ -24,7 +24,7 @@ from elanus.app.config.settings import (
     Settings,
 )
 from elanus.app.distributed.member import ClusterProcess
-from elanus.app.server.roles import Footing, MakeRoles, Roles
+from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError, UnavailableError
 from elanus.base.telemetry.events import Event, Events, Level
 from elanus.meta.records import ELECTION, PCHANNELS, Pchannel, decode, node_key, owner_key
@@ -104,15 +104,15 @@ class Cluster:
             host.begin().start(self._run(host), host.name)
 
     async def _run(self, host: Host) -> None:
-        doors = host.doors(self._exit)
-        meta, objects = MetaClient(self.meta_server, host, doors), BucketClient(self.bucket, host)
-        shared = self.broker.log(host, doors) if self.log_on_broker else ObjectLog(doors, objects)
+        runtime = host.runtime(self._exit)
+        meta, objects = MetaClient(self.meta_server, host, runtime), BucketClient(self.bucket, host)
+        shared = self.broker.log(host, runtime) if self.log_on_broker else ObjectLog(runtime, objects)
         log = RecordingLog(shared, self.log_history)
-        events = Events(doors.clock.now_ms, level=Level.INFO, sink=self._noting(host))
-        footing = Footing(doors, meta, objects, log, events, self._settings, lambda: 1 << 40)
+        events = Events(runtime.clock.now_ms, level=Level.INFO, sink=self._noting(host))
+        context = ProcessContext(runtime, meta, objects, log, events, self._settings, lambda: 1 << 40)
         transport = SimTransport(self.network, host)
         try:
-            process = await ClusterProcess.start(self._make(footing), transport, host.role)
+            process = await ClusterProcess.start(self._make(context), transport, host.role)
         except ElanusError as error:
             self._exit(host, "start", error)
             return
@@ -223,8 +223,8 @@ class Inspector:
         host = Host("inspector", "client", 0, cluster.trace)
         self.life = host.begin()
         self.log_history = cluster.log_history
-        self.doors = host.doors(lambda _, task, error: cluster.broken.append(error))
-        self.meta = MetaClient(cluster.meta_server, host, self.doors)
+        self.runtime = host.runtime(lambda _, task, error: cluster.broken.append(error))
+        self.meta = MetaClient(cluster.meta_server, host, self.runtime)
         self.objects = BucketClient(cluster.bucket, host)
         self.pchannels = tuple(pchannel_name(number) for number in range(cluster.plan.pchannel_count))
         self._cluster = cluster

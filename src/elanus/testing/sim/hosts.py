@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import DiskFullError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.tasks import LoopTasks
 from elanus.testing.fakes.disk import ForgettingDisk, Point
 from elanus.testing.fakes.virtual_time import EPOCH_MS, SeededRandom
@@ -23,7 +23,7 @@ _DISK_S_MAX: Final = 0.0005
 
 
 class SimClock:
-    """`doors.Clock` of one machine: the loop's time, with a wall clock that faults may step."""
+    """`runtime.Clock` of one machine: the loop's time, with a wall clock that faults may step."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -40,7 +40,7 @@ class SimClock:
 
 
 class SimCompute:
-    """`doors.Compute` without threads: compute gives way, disk calls take time, both as drawn."""
+    """`runtime.Compute` without threads: compute gives way, disk calls take time, both as drawn."""
 
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
@@ -128,14 +128,16 @@ class Host:
         self._trace.note(self.name, "start", self.life.name)
         return self.life
 
-    def doors(self, on_exit: OnExit) -> Doors:
-        """Doors of the process now running; `on_exit` hears of a task that died."""
+    def runtime(self, on_exit: OnExit) -> Runtime:
+        """Runtime of the process now running; `on_exit` hears of a task that died."""
         chance = random.Random(f"{self._seed} {self.name} {self.lives}")
 
         def failed(task: str, error: BaseException) -> None:
             on_exit(self, task, error)
 
-        return Doors(self.clock, SeededRandom(chance.getrandbits(64)), LoopTasks(failed), SimCompute(chance), self.disk)
+        return Runtime(
+            self.clock, SeededRandom(chance.getrandbits(64)), LoopTasks(failed), SimCompute(chance), self.disk
+        )
 
     def end(self, *, power_seed: int | None = None) -> None:
         """Kill the process; with a seed the machine loses power, and the disk what was not synced."""

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Final, cast
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.etcd import EtcdMetaStore
 from elanus.meta.store import (
     Compare,
@@ -49,13 +49,13 @@ def _changed_at(item: Item | None) -> int:
 class MetaClient:
     """`store.MetaStore` of one process: `store` is the production client, which mutants replace."""
 
-    def __init__(self, server: MetaServer, host: Host, doors: Doors) -> None:
+    def __init__(self, server: MetaServer, host: Host, runtime: Runtime) -> None:
         self._server = server
         self._host = host
         self._faults = server.faults(host.name)
         self._by = "" if host.life is None else host.life.name
         self._closed = False
-        self.store = EtcdMetaStore(doors, OPTIONS, lambda *_: cast("grpc.aio.Channel", EtcdChannel(server, host)))
+        self.store = EtcdMetaStore(runtime, OPTIONS, lambda *_: cast("grpc.aio.Channel", EtcdChannel(server, host)))
 
     # --- the way there and back -------------------------------------------------------------------------------------
     async def _travel(self) -> None:

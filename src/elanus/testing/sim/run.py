@@ -22,7 +22,7 @@ import msgspec
 import pyarrow as pa
 from threadpoolctl import threadpool_limits
 
-from elanus.app.server.roles import Footing, MakeRoles, Roles
+from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError
 from elanus.index.scan.faiss_kernels import initialize_thread
 from elanus.nodes.cluster.membership import Peers
@@ -291,8 +291,8 @@ def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:
     if plan.load.index_type == "FLAT":
         return make
 
-    def made(footing: Footing) -> Roles:
-        roles = make(footing)
+    def made(context: ProcessContext) -> Roles:
+        roles = make(context)
         made_leader = roles.leader
 
         def leader(lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 from elanus.access.authorize import Rights
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.store import Delete, MetaStore
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.objects import paths
@@ -40,7 +40,7 @@ OPERATE_POLL_S: Final = 0.05
 _IDLE: Final = Load(clients=0, operations=0, collections=0)
 
 
-Work = Callable[[Doors, MetaStore, ObjectStore], Coroutine[Any, Any, object]]
+Work = Callable[[Runtime, MetaStore, ObjectStore], Coroutine[Any, Any, object]]
 """What a command does with the cluster's stores."""
 
 
@@ -96,8 +96,8 @@ class VirtualCluster:
         so many callbacks, if it is to be killed."""
         shape, host = self.shape, self._operator
         life = host.begin()
-        doors = host.doors(lambda _, task, error: shape.broken.append(error))
-        coroutine = work(doors, MetaClient(shape.meta_server, host, doors), BucketClient(shape.bucket, host))
+        runtime = host.runtime(lambda _, task, error: shape.broken.append(error))
+        coroutine = work(runtime, MetaClient(shape.meta_server, host, runtime), BucketClient(shape.bucket, host))
         task = life.start(coroutine, "command")
         if dies_after:
             life.light_fuse(dies_after)

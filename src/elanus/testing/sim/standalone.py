@@ -12,17 +12,17 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from elanus.app.prefork.read_worker import MirrorRoles
-from elanus.app.server.roles import Footing, MakeRoles, Roles
+from elanus.app.prefork.read_worker import ReadWorkerRoles
+from elanus.app.server.roles import MakeRoles, ProcessContext, Roles
 from elanus.base.errors import Action, ElanusError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events, Level, discard
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.nodes.read_workers.worker import OriginLog, OriginMeta
 from elanus.objects.posix import open_posix
 from elanus.testing.harness.options import Options
-from elanus.testing.harness.standalone import VirtualGround, World
+from elanus.testing.harness.standalone import VirtualBackend, World
 from elanus.testing.history import LogHistory, ObjectHistory
 from elanus.testing.invariants import check_all
 from elanus.testing.sim.broker import SimBroker
@@ -38,16 +38,16 @@ ADDRESS: Final = "server"
 _EXPECTED: Final = (Action.RETRY, Action.ELSEWHERE, Action.FENCED, Action.UNKNOWN)
 
 
-class _HostGround(VirtualGround):
-    """The server's machine as the ground of a `World`."""
+class _HostBackend(VirtualBackend):
+    """The server's machine as the backend of a `World`."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(disk=host.disk)
         self._host = host
 
-    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Doors:
+    def doors(self, on_failure: Callable[[str, BaseException], None]) -> Runtime:
         self._host.disk.make_directory(self.folder)
-        return self._host.doors(lambda _, task, error: on_failure(task, error))
+        return self._host.runtime(lambda _, task, error: on_failure(task, error))
 
 
 class Standalone:
@@ -69,7 +69,7 @@ class Standalone:
         self.broken: list[BaseException] = []
         self.exits = 0
         self._chance = random.Random(f"{plan.seed} shape")
-        self._ground = _HostGround(self.host)
+        self._backend = _HostBackend(self.host)
         self._options = Options(
             pchannel_count=plan.pchannel_count,
             growing_bytes_max=plan.growing_bytes_max,
@@ -83,7 +83,7 @@ class Standalone:
     def _new_world(self) -> World:
         transport = SimTransport(self.network, self.host) if len(self.hosts) > 1 else None
         return World(
-            self._ground, self._options, self._parts, self.log_history, self.object_history, transport=transport
+            self._backend, self._options, self._parts, self.log_history, self.object_history, transport=transport
         )
 
     # --- life -------------------------------------------------------------------------------------------------------
@@ -122,18 +122,20 @@ class Standalone:
             host.begin().start(self._mirror(host, self.world.origin), host.name)
 
     async def _mirror(self, host: Host, origin: str) -> None:
-        doors = replace(host.doors(self._mirror_exit), files=self.host.disk)
+        runtime = replace(host.runtime(self._mirror_exit), files=self.host.disk)
 
-        name = doors.random.token()
+        name = runtime.random.token()
 
         def make(origin: Origin) -> Roles:
-            events = Events(doors.clock.now_ms, level=Level.ERROR, sink=discard)
-            meta, log = OriginMeta(origin), OriginLog(doors, origin, name)
-            return self._parts(Footing(doors, meta, objects, log, events, self._options.settings(), lambda: 1 << 40))
+            events = Events(runtime.clock.now_ms, level=Level.ERROR, sink=discard)
+            meta, log = OriginMeta(origin), OriginLog(runtime, origin, name)
+            return self._parts(
+                ProcessContext(runtime, meta, objects, log, events, self._options.settings(), lambda: 1 << 40)
+            )
 
         try:
-            objects = await open_posix(doors, f"{self._ground.folder}/objects", shared=True)
-            roles = MirrorRoles(SimTransport(self.network, host), origin, make, name)
+            objects = await open_posix(runtime, f"{self._backend.folder}/objects", shared=True)
+            roles = ReadWorkerRoles(SimTransport(self.network, host), origin, make, name)
             await roles.join()
         except ElanusError as error:
             self._mirror_exit(host, "join", error)
@@ -161,7 +163,7 @@ class Standalone:
         for mirror in self._mirrors:
             mirror.end()
         host.end(power_seed=power_seed)
-        self._ground.disk = host.disk
+        self._backend.disk = host.disk
         self.network.later(self._chance.random() * DOWN_S_MAX, self._restart)
 
     def _restart(self) -> None:

@@ -41,8 +41,8 @@ class Asked(NamedTuple):
 
 
 def texts_with_phrase_numpy(stands: Stands, asked: Asked, text_count: int) -> Uints8:
-    """The twin, whole lists at a time. Looked for is the leftmost of a choice: from it on every term has an occurrence
-    within `slop` positions."""
+    """The reference, whole lists at a time. Looked for is the leftmost of a choice: from it on every term has an
+    occurrence within `slop` positions."""
     found = _shared(stands, asked, text_count)
     last = int(asked.places.max())
     width = max((int(positions.max()) for _, positions in found if len(positions)), default=0) + last + asked.slop + 1

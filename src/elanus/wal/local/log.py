@@ -29,7 +29,7 @@ from elanus.base.errors import (
     StorageError,
 )
 from elanus.base.limits import LOG_FILE_BYTES_MAX, PENDING_WRITES_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.append.admission import LogBatch
@@ -53,8 +53,8 @@ def _always() -> None:
 class FileWriter:
     """`log.LogWriter` on one chain of files."""
 
-    def __init__(self, doors: Doors, tail: Tail, term: int, report: OpenReport, guard: Callable[[], None]) -> None:
-        self._compute = doors.compute
+    def __init__(self, runtime: Runtime, tail: Tail, term: int, report: OpenReport, guard: Callable[[], None]) -> None:
+        self._compute = runtime.compute
         self._tail = tail
         self._term = term
         self._report = report
@@ -62,7 +62,7 @@ class FileWriter:
         self._closed: list[ChainFile] = []
         self._active = tail.active
         self._placed: dict[int, StoredAt] = {}
-        self._queue = AppendQueue(doors.tasks, f"log-append-{term}", self._write)
+        self._queue = AppendQueue(runtime.tasks, f"log-append-{term}", self._write)
 
     @property
     def term(self) -> int:
@@ -147,14 +147,14 @@ class FileLog:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         folder: str,
         *,
         guard: Callable[[], None] = _always,
         events: Events = QUIET,
         file_bytes_max: int = LOG_FILE_BYTES_MAX,
     ) -> None:
-        self._doors = doors
+        self._runtime = runtime
         self._folder = folder
         self._guard = guard
         self._events = events
@@ -169,7 +169,7 @@ class FileLog:
         if channel.writer is not None:
             await channel.writer.fence(term)
             channel.still(term)
-        run_io, files, folder = self._doors.compute.run_io, self._doors.files, f"{self._folder}/{pchannel}"
+        run_io, files, folder = self._runtime.compute.run_io, self._runtime.files, f"{self._folder}/{pchannel}"
         self._guard()
         await run_io(files.make_directory, folder)
         recovery = await run_io(channel.reader.recover, term, replay_from)
@@ -185,7 +185,7 @@ class FileLog:
             raise
         channel.files, channel.surplus = recovery.files, recovery.surplus
         channel.surplus_last = recovery.files[0].before if recovery.files else recovery.last
-        channel.writer = FileWriter(self._doors, tail, term, recovery.report, self._guard)
+        channel.writer = FileWriter(self._runtime, tail, term, recovery.report, self._guard)
         return channel.writer
 
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
@@ -200,11 +200,11 @@ class FileLog:
         for file in chain:
             if file.last <= after:
                 continue
-            data = await self._doors.compute.run_io(self._load, channel.reader, file)
+            data = await self._runtime.compute.run_io(self._load, channel.reader, file)
             seed = file.name.seed(pchannel)
             place = FILE_HEADER_BYTES
             while place < file.kept_bytes:
-                step = await self._doors.compute.run_io(_records, data, place, seed, file not in verified)
+                step = await self._runtime.compute.run_io(_records, data, place, seed, file not in verified)
                 place, records = step
                 if not records and place < file.kept_bytes:
                     raise CorruptedError(f"{channel.reader.path(file.name)}: damaged at offset {place}")
@@ -228,18 +228,18 @@ class FileLog:
         channel.files = tuple(file for file in channel.files if file.name not in gone)
         channel.surplus = tuple(name for name in channel.surplus if name not in gone)
         channel.writer.forget_files(gone)
-        await self._doors.compute.run_io(self._remove, channel.reader, doomed)
+        await self._runtime.compute.run_io(self._remove, channel.reader, doomed)
 
     def _channel(self, pchannel: str) -> _Channel:
         channel = self._channels.get(pchannel)
         if channel is None:
-            reader = ChainReader(self._doors.files, f"{self._folder}/{pchannel}", pchannel)
+            reader = ChainReader(self._runtime.files, f"{self._folder}/{pchannel}", pchannel)
             channel = self._channels[pchannel] = _Channel(reader)
         return channel
 
     def _load(self, reader: ChainReader, file: ChainFile) -> memoryview:
         try:
-            data = self._doors.files.read(reader.path(file.name), 0, file.kept_bytes)
+            data = self._runtime.files.read(reader.path(file.name), 0, file.kept_bytes)
         except FileNotFoundError:
             raise TruncatedError(f"{reader.path(file.name)}: truncated while it was to be read") from None
         return memoryview(data)
@@ -247,8 +247,8 @@ class FileLog:
     def _remove(self, reader: ChainReader, names: Sequence[FileName]) -> None:
         """Oldest first, so that an interruption leaves no gap."""
         for name in sorted(names):
-            self._doors.files.remove(reader.path(name))
-        self._doors.files.sync_directory(f"{self._folder}/{reader.pchannel}")
+            self._runtime.files.remove(reader.path(name))
+        self._runtime.files.sync_directory(f"{self._folder}/{reader.pchannel}")
 
     def _tell(self, pchannel: str, term: int, report: OpenReport) -> None:
         if report.cut_bytes:

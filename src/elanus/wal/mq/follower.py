@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Broker, Offset, Topic, TopicReader
@@ -23,8 +23,8 @@ class BrokerFollower:
     """`log.Follower` on a topic. Whoever needs more, `next` or `at_end`, reads for both; no message is lost when it is
     cancelled."""
 
-    def __init__(self, doors: Doors, broker: Broker, pchannel: str, after: Position) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, broker: Broker, pchannel: str, after: Position) -> None:
+        self._runtime = runtime
         self._broker = broker
         self._pchannel = pchannel
         self._position = after
@@ -99,7 +99,7 @@ class BrokerFollower:
                     f"{self._pchannel}: records between {self._position} and {entry.first} were truncated"
                 )
             self._whole = True
-            records = await records_of(self._doors, self._pchannel, self._topic, entry)
+            records = await records_of(self._runtime, self._pchannel, self._topic, entry)
             self._entries.popleft()
             last = self._found[-1][0] if self._found else self._position
             self._found += [one for one in records if one[0] > last]

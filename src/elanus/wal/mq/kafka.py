@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from elanus.base.errors import OutcomeUnknownError, OverloadedError, StorageError, if_possible
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
@@ -53,8 +53,8 @@ class KafkaBroker:
     """`topic.Broker` on a Kafka cluster. MissingLibraryError; StoreRefusesError: the options are wrong. Nobody is asked
     before the first topic is."""
 
-    def __init__(self, doors: Doors, location: KafkaLocation, *, call_within_s: float = CALL_WITHIN_S) -> None:
-        self.doors = doors
+    def __init__(self, runtime: Runtime, location: KafkaLocation, *, call_within_s: float = CALL_WITHIN_S) -> None:
+        self.runtime = runtime
         self.library = library = _library()
         self._location = location
         self._call_within_s = call_within_s
@@ -121,14 +121,14 @@ class KafkaBroker:
             except KafkaError as error:
                 if error.name != _MISSING:
                     raise
-            await self.doors.clock.sleep(_VISIBLE_PAUSE_S)
+            await self.runtime.clock.sleep(_VISIBLE_PAUSE_S)
         raise StorageError(f"{name}: the topic was made, and is not to be found yet")
 
     # --- answers ----------------------------------------------------------------------------------------------------
     async def answer(self, future: Any) -> Any:
         """The answer of the admin's client. KafkaError, StorageError."""
         try:
-            return await self.doors.tasks.timeout(self._call_within_s, _result(future))
+            return await self.runtime.tasks.timeout(self._call_within_s, _result(future))
         except TimeoutError:
             why = f" ({self._trouble})" if self._trouble else ""
             raise StorageError(f"kafka://{self._location.servers}: no answer{why}") from None
@@ -172,7 +172,7 @@ class KafkaBroker:
             self._idle.append(consumer)
         else:
             with if_possible():
-                await self.doors.compute.run_io(consumer.close)
+                await self.runtime.compute.run_io(consumer.close)
 
 
 class KafkaError(StorageError):
@@ -220,16 +220,16 @@ class _Sender:
         self._in_flight += 1
         if not self._polling:
             self._polling = True
-            self._broker.doors.tasks.spawn(self._poll(), name="kafka answers")
+            self._broker.runtime.tasks.spawn(self._poll(), name="kafka answers")
         return answer
 
     async def _poll(self) -> None:
         try:
             while self._in_flight:
                 try:
-                    await self._broker.doors.compute.run_io(self._producer.poll, _POLLING_S)
+                    await self._broker.runtime.compute.run_io(self._producer.poll, _POLLING_S)
                 except OverloadedError:
-                    await self._broker.doors.clock.sleep(_POLLING_S)
+                    await self._broker.runtime.clock.sleep(_POLLING_S)
         finally:
             self._polling = False
 
@@ -291,7 +291,7 @@ class KafkaReader:
         pause_s = 0.0
         while True:
             # Gives way also when messages are there: a replay must not hold the loop.
-            await self._broker.doors.clock.sleep(pause_s)
+            await self._broker.runtime.clock.sleep(pause_s)
             found = []
             for message in self._consumer.consume(MESSAGES_READ_MAX, 0):
                 if message.error() is None:

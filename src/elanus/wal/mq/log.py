@@ -32,7 +32,7 @@ from typing import Final
 
 from elanus.base.errors import CorruptedError, FencedError, StorageError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.wal.log import Confirm, Extent, OpenReport, TruncatedError
 from elanus.wal.mq.client import Beginning, Broker, Offset, Topic
@@ -117,8 +117,8 @@ class _Opened:
 class BrokerLog:
     """`log.SharedLog` on the topics of a broker."""
 
-    def __init__(self, doors: Doors, broker: Broker) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, broker: Broker) -> None:
+        self._runtime = runtime
         self._broker = broker
         self._writers: dict[str, BrokerWriter] = {}
         self._opened: dict[str, _Opened] = {}
@@ -126,7 +126,7 @@ class BrokerLog:
     # --- opening ----------------------------------------------------------------------------------------------------
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> BrokerWriter:
         topic = await self._broker.topic(pchannel)
-        token = int(self._doors.random.token(), 16)
+        token = int(self._runtime.random.token(), 16)
         own = await append_note(topic, Kind.OPEN, term, token)
         try:
             opened, standing = await self._read_up_to(own, topic, replay_from)
@@ -144,8 +144,8 @@ class BrokerLog:
         if newer is not None and newer.term > term:
             raise FencedError(f"{pchannel}: term {term} was fenced by term {newer.term} while it was opening")
         report = OpenReport(files=opened.messages, bytes_read=opened.bytes_read)
-        ownership = Ownership(self._doors, topic, standing, own)
-        writer = BrokerWriter(self._doors, pchannel, ownership, topic, (end, report), opened.landmarks.add)
+        ownership = Ownership(self._runtime, topic, standing, own)
+        writer = BrokerWriter(self._runtime, pchannel, ownership, topic, (end, report), opened.landmarks.add)
         self._opened[pchannel], self._writers[pchannel] = opened, writer
         return writer
 
@@ -173,7 +173,7 @@ class BrokerLog:
         return counting.standing
 
     async def _last_record(self, pchannel: str, topic: Topic, entry: Entry | None) -> Position | None:
-        return None if entry is None else (await records_of(self._doors, pchannel, topic, entry))[-1][0]
+        return None if entry is None else (await records_of(self._runtime, pchannel, topic, entry))[-1][0]
 
     async def extent(self, pchannel: str) -> Extent:
         """See SharedLog."""
@@ -191,7 +191,7 @@ class BrokerLog:
         if after < opened.replay_from:
             kept = []
         for entry in kept:
-            for record in await records_of(self._doors, pchannel, opened.topic, entry):
+            for record in await records_of(self._runtime, pchannel, opened.topic, entry):
                 if after < record[0] <= end:
                     yield record
                     after = record[0]
@@ -203,13 +203,13 @@ class BrokerLog:
         standing = WHOLE if start is None else CUT
         async with aclosing(entries_through(opened.topic, standing, start or opened.beginning.offset, last)) as entries:
             async for entry in entries:
-                for record in await records_of(self._doors, pchannel, opened.topic, entry):
+                for record in await records_of(self._runtime, pchannel, opened.topic, entry):
                     if after < record[0] <= end:
                         yield record
 
     def follow(self, pchannel: str, after: Position) -> BrokerFollower:
         """See SharedLog."""
-        return BrokerFollower(self._doors, self._broker, pchannel, after)
+        return BrokerFollower(self._runtime, self._broker, pchannel, after)
 
     # --- truncation -------------------------------------------------------------------------------------------------
     async def truncate(self, pchannel: str, before: Position) -> None:

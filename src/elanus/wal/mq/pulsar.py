@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, if_possible
 from elanus.base.limits import MIB
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError
 from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Beginning, Offset
@@ -51,12 +51,12 @@ _BACKOFF_MAX_S: Final = 1.0
 class PulsarBroker:
     """`topic.Broker` on the topics of a namespace."""
 
-    def __init__(self, doors: Doors, location: PulsarLocation) -> None:
+    def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
         """MissingLibraryError; StoreRefusesError: a file of the location is not there, or not right."""
-        self._doors = doors
+        self._runtime = runtime
         self._location = location
-        self._admin = PulsarAdmin(doors, location)
-        self._client = _Client(doors, location)
+        self._admin = PulsarAdmin(runtime, location)
+        self._client = _Client(runtime, location)
         self._topics: dict[str, PulsarTopic] = {}
         weakref.finalize(self, self._client.shutdown)
 
@@ -65,7 +65,7 @@ class PulsarBroker:
         if pchannel not in self._topics:
             path = self._location.topic(pchannel)
             await self._admin.make_topic(path)
-            self._topics.setdefault(pchannel, PulsarTopic(self._doors, self._client, self._admin, path))
+            self._topics.setdefault(pchannel, PulsarTopic(self._runtime, self._client, self._admin, path))
         return self._topics[pchannel]
 
 
@@ -74,9 +74,9 @@ class PulsarTopic:
 
     message_bytes_max = MESSAGE_BYTES_MAX
 
-    def __init__(self, doors: Doors, client: _Client, admin: PulsarAdmin, path: str) -> None:
+    def __init__(self, runtime: Runtime, client: _Client, admin: PulsarAdmin, path: str) -> None:
         self.name = f"persistent://{path}"
-        self._doors = doors
+        self._runtime = runtime
         self._client = client
         self._admin = admin
         self._path = path
@@ -93,7 +93,7 @@ class PulsarTopic:
             self._send_all()
         elif not self._connecting:
             self._connecting = True
-            self._doors.tasks.spawn(self._connect(), name=f"connect {self.name}")
+            self._runtime.tasks.spawn(self._connect(), name=f"connect {self.name}")
         return answer
 
     async def beginning(self) -> Beginning:
@@ -102,7 +102,7 @@ class PulsarTopic:
 
     def read(self, start: Offset) -> PulsarReader:
         """See Topic."""
-        return PulsarReader(self._doors, self._client, self, start)
+        return PulsarReader(self._runtime, self._client, self, start)
 
     async def truncate(self, before: Offset) -> None:
         """See Topic."""
@@ -145,14 +145,14 @@ class PulsarTopic:
         _settle(answer, error or _offset(found))
         if error is not None and self._producer is producer:
             self._producer = None
-            self._doors.tasks.spawn(self._client.end(producer, self.name), name=f"disconnect {self.name}")
+            self._runtime.tasks.spawn(self._client.end(producer, self.name), name=f"disconnect {self.name}")
 
 
 class PulsarReader:
     """`topic.TopicReader`."""
 
-    def __init__(self, doors: Doors, client: _Client, topic: PulsarTopic, start: Offset) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, client: _Client, topic: PulsarTopic, start: Offset) -> None:
+        self._runtime = runtime
         self._client = client
         self._topic = topic
         self._reader: Any = None
@@ -169,7 +169,7 @@ class PulsarReader:
         pause_s = 0.0
         while True:
             # Gives way also when messages are there: a replay must not hold the loop.
-            await self._doors.clock.sleep(pause_s)
+            await self._runtime.clock.sleep(pause_s)
             if self._beyond is not None:
                 await self._topic.check_kept(self._next)
                 self._next = self._beyond[0]
@@ -214,18 +214,18 @@ class PulsarReader:
 class _Client:
     """pulsar-client, with errors of ours."""
 
-    def __init__(self, doors: Doors, location: PulsarLocation) -> None:
+    def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
         try:
             import pulsar
         except ImportError:
             raise MissingLibraryError(
                 "pulsar:// needs the library pulsar-client: pip install 'elanus[pulsar]'"
             ) from None
-        self._doors = doors
+        self._runtime = runtime
         self._pulsar = pulsar
         self._client = pulsar.Client(
             location.service_url,
-            authentication=_authentication(pulsar, doors, location),
+            authentication=_authentication(pulsar, runtime, location),
             operation_timeout_seconds=_CREATE_ONCE_S,
             tls_trust_certs_file_path=location.authority or None,
             tls_validate_hostname=location.check_host,
@@ -272,7 +272,7 @@ class _Client:
     async def run(self, function: Callable[[], T], topic: str) -> T:
         """Call what blocks. StorageError."""
         try:
-            return await self._doors.compute.run_io(function)
+            return await self._runtime.compute.run_io(function)
         except self._pulsar.PulsarException as error:
             raise StorageError(f"{topic}: {error}") from None
 
@@ -290,20 +290,20 @@ class _Client:
         return OutcomeUnknownError(f"{topic}: {result.name}")
 
     async def _create(self, topic: str, create: Callable[[], T]) -> T:
-        deadline_s = self._doors.clock.monotonic_s() + CREATE_WITHIN_S
-        backoff = Backoff(self._doors.random, _BACKOFF_S, _BACKOFF_MAX_S)
+        deadline_s = self._runtime.clock.monotonic_s() + CREATE_WITHIN_S
+        backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         while True:
             try:
                 return await self.run(create, topic)
             except StorageError:
-                if self._doors.clock.monotonic_s() >= deadline_s:
+                if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise
-            await self._doors.clock.sleep(backoff.next_s())
+            await self._runtime.clock.sleep(backoff.next_s())
 
 
-def _authentication(pulsar: Any, doors: Doors, location: PulsarLocation) -> Any:
+def _authentication(pulsar: Any, runtime: Runtime, location: PulsarLocation) -> Any:
     if location.token or location.token_file:
-        return pulsar.AuthenticationToken(lambda: read_token(doors, location))
+        return pulsar.AuthenticationToken(lambda: read_token(runtime, location))
     if location.user:
         return pulsar.AuthenticationBasic(location.user, location.password)
     if location.certificate:

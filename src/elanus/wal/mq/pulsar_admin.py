@@ -18,7 +18,7 @@ import msgspec
 
 from elanus.base.errors import ElanusError, StorageError
 from elanus.base.runtime.backoff import Backoff
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import StoreRefusesError
 from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
 from elanus.wal.mq.pulsar_settings import PulsarLocation, forgets
@@ -42,9 +42,9 @@ class _Reply(NamedTuple):
 class PulsarAdmin:
     """The admin interface; topics go by their paths `TENANT/NAMESPACE/TOPIC`."""
 
-    def __init__(self, doors: Doors, location: PulsarLocation) -> None:
+    def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
         """StoreRefusesError when a file of the location is not there, or not right."""
-        self._doors = doors
+        self._runtime = runtime
         self._location = location
         self._opener = build_opener(ProxyHandler({}), _SameRequest(), HTTPSHandler(context=_trust(location)))
 
@@ -107,17 +107,17 @@ class PulsarAdmin:
         """The answer to a request that succeeded, or has one of the statuses `but`. All that is asked here may be asked
         twice. StoreRefusesError, StorageError."""
         url = f"{self._location.admin_url}/admin/v2/{quote(path, safe='/?=')}"
-        deadline_s = self._doors.clock.monotonic_s() + CALL_WITHIN_S
-        backoff = Backoff(self._doors.random, _BACKOFF_S, _BACKOFF_MAX_S)
+        deadline_s = self._runtime.clock.monotonic_s() + CALL_WITHIN_S
+        backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         while True:
-            reply = await self._doors.compute.run_io(self._ask, method, url, body)
+            reply = await self._runtime.compute.run_io(self._ask, method, url, body)
             if 200 <= reply.status < 300 or reply.status in but:
                 return reply
             if 300 <= reply.status < 500:
                 raise StoreRefusesError(f"{method} {url}: {reply.status} {reply.body}")
-            if self._doors.clock.monotonic_s() >= deadline_s:
+            if self._runtime.clock.monotonic_s() >= deadline_s:
                 raise StorageError(f"{method} {url}: {reply.body}")
-            await self._doors.clock.sleep(backoff.next_s())
+            await self._runtime.clock.sleep(backoff.next_s())
 
     def _ask(self, method: str, url: str, body: object) -> _Reply:
         """Status 0: there was no answer."""
@@ -136,7 +136,7 @@ class PulsarAdmin:
 
     def _identity(self) -> dict[str, str]:
         location = self._location
-        if token := read_token(self._doors, location):
+        if token := read_token(self._runtime, location):
             return {"Authorization": f"Bearer {token}"}
         if location.user:
             pair = base64.b64encode(f"{location.user}:{location.password}".encode()).decode()
@@ -153,13 +153,13 @@ class _SameRequest(HTTPRedirectHandler):
         return Request(newurl, req.data, dict(req.headers), method=req.get_method())
 
 
-def read_token(doors: Doors, location: PulsarLocation) -> str:
+def read_token(runtime: Runtime, location: PulsarLocation) -> str:
     """The token as it is now; empty if there is none, or no file of it. Blocks, and raises nothing: pulsar-client asks
     on threads where an error would end the process."""
     if not location.token_file:
         return location.token
     try:
-        return doors.files.read(location.token_file).decode().strip()
+        return runtime.files.read(location.token_file).decode().strip()
     except (OSError, ElanusError, UnicodeDecodeError):
         return ""
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from elanus.base.errors import OutcomeUnknownError, StorageError
 from elanus.base.limits import KIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.wal.mq.client import Offset, Topic
 from elanus.wal.mq.fencing import Kind, Standing, accept
@@ -96,9 +96,9 @@ async def entries_through(topic: Topic, standing: Standing, start: Offset, last:
                 yield entry
 
 
-async def records_of(doors: Doors, pchannel: str, topic: Topic, entry: Entry) -> list[tuple[Position, memoryview]]:
+async def records_of(runtime: Runtime, pchannel: str, topic: Topic, entry: Entry) -> list[tuple[Position, memoryview]]:
     """The entry's records, checked; off the loop when that takes long. CorruptedError."""
     arguments = (pchannel, entry.first[:2], entry.bodies, topic.name)
     if entry.size <= INLINE_BYTES_MAX:
         return decode_entry(*arguments)
-    return await doors.compute.run_io(decode_entry, *arguments)
+    return await runtime.compute.run_io(decode_entry, *arguments)

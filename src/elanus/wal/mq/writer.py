@@ -14,7 +14,7 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
 from elanus.base.errors import FencedError, OutcomeUnknownError, StorageError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import Position
 from elanus.wal.append.admission import LogBatch
 from elanus.wal.append.pipelined import AppendWindow
@@ -34,11 +34,11 @@ GAP_WITHIN_S: Final = 30.0
 class Ownership:
     """The rule as the owner of `term` runs it: `last` is the last message that went through."""
 
-    def __init__(self, doors: Doors, topic: Topic, standing: Standing, last: Offset) -> None:
+    def __init__(self, runtime: Runtime, topic: Topic, standing: Standing, last: Offset) -> None:
         self.term = standing.term
         self.standing = standing
         self.last = last
-        self._doors = doors
+        self._runtime = runtime
         self._topic = topic
         self._counted: dict[int, Offset] = {}
         """Own messages that counted and were not asked for yet."""
@@ -51,7 +51,7 @@ class Ownership:
             if offset == told and offset.follows(self.last):
                 self._take(offset, claim)
             elif offset > self.last:
-                await self._doors.tasks.timeout(GAP_WITHIN_S, self._read_gap(offset))
+                await self._runtime.tasks.timeout(GAP_WITHIN_S, self._read_gap(offset))
         return self._counted.pop(claim.number, None)
 
     async def _read_gap(self, through: Offset) -> None:
@@ -75,14 +75,14 @@ class BrokerWriter:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         pchannel: str,
         ownership: Ownership,
         topic: Topic,
         found: tuple[Position, OpenReport],
         stored: Callable[[Position, Offset], None],
     ) -> None:
-        self._doors = doors
+        self._runtime = runtime
         self._pchannel = pchannel
         self._ownership = ownership
         self._topic = topic
@@ -91,7 +91,7 @@ class BrokerWriter:
         self._next_number = 0
         self._sending = asyncio.Lock()
         self._judging = asyncio.Lock()
-        self._window = AppendWindow(doors.tasks, f"log-append-{self.term}", self._store, self._settled)
+        self._window = AppendWindow(runtime.tasks, f"log-append-{self.term}", self._store, self._settled)
 
     @property
     def term(self) -> int:
@@ -141,7 +141,7 @@ class BrokerWriter:
         arguments = (self._pchannel, first, batches[0].sequence, records, self._topic.message_bytes_max)
         if sum(batch.size for batch in batches) <= INLINE_BYTES_MAX:
             return encode_entry(*arguments)
-        return await self._doors.compute.run_io(encode_entry, *arguments)
+        return await self._runtime.compute.run_io(encode_entry, *arguments)
 
     async def _where_counted(self, claim: Claim, told: Offset | None) -> Offset:
         try:

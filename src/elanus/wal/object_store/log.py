@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Final
 
 from elanus.base.errors import CorruptedError, FencedError, OutcomeUnknownError, StorageError
 from elanus.base.limits import KIB, MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.channel import ORIGIN, Position
 from elanus.objects import paths
 from elanus.objects.store import ObjectExistsError, ObjectStore
@@ -68,13 +68,13 @@ class ObjectWriter:
 
     def __init__(self, slots: Slots, store: ObjectStore, opened: _Opened) -> None:
         self._slots = slots
-        self._doors = slots.doors
+        self._runtime = slots.runtime
         self._store = store
         self._opened = opened
         self._end = opened.end
         self.bound = opened.bound
         """The first slot after the durable ones."""
-        self._window = AppendWindow(self._doors.tasks, f"log-append-{opened.term}", self._put, self._settled)
+        self._window = AppendWindow(self._runtime.tasks, f"log-append-{opened.term}", self._put, self._settled)
 
     @property
     def term(self) -> int:
@@ -107,9 +107,9 @@ class ObjectWriter:
         if sum(batch.size for batch in batches) <= _INLINE_BYTES_MAX:
             parts = encode_data(*arguments)
         else:
-            parts = await self._doors.compute.run_io(encode_data, *arguments)
+            parts = await self._runtime.compute.run_io(encode_data, *arguments)
         name, pause_s = self._slots.name(key), _BACKOFF_S
-        deadline_s = self._doors.clock.monotonic_s() + PUT_WITHIN_S
+        deadline_s = self._runtime.clock.monotonic_s() + PUT_WITHIN_S
         while True:
             try:
                 await self._store.put(name, parts)
@@ -117,9 +117,9 @@ class ObjectWriter:
             except ObjectExistsError:
                 raise FencedError(f"{self._slots.pchannel}: term {self.term} was fenced at {name}") from None
             except StorageError as error:
-                if self._doors.clock.monotonic_s() >= deadline_s:
+                if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise OutcomeUnknownError(f"{name} may or may not be stored: {error.message}") from None
-            await self._doors.clock.sleep(pause_s)
+            await self._runtime.clock.sleep(pause_s)
             pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
 
 
@@ -173,10 +173,10 @@ class ObjectFollower:
             slot = await self._walk.next()
             if slot is None:
                 await self._check_not_truncated(self._walk.key)
-                await self._slots.doors.clock.sleep(pause_s)
+                await self._slots.runtime.clock.sleep(pause_s)
                 pause_s = min(2 * pause_s, POLL_MAX_S)
                 continue
-            records = await _records_of(self._slots.doors, slot)
+            records = await _records_of(self._slots.runtime, slot)
             self._next = slot.next
             if found := [one for one in records if one[0] > self._position]:
                 self._position = found[-1][0]
@@ -189,7 +189,7 @@ class ObjectFollower:
             if slot is None:
                 await self._check_not_truncated(key)
                 return True
-            if any(position > self._position for position, _ in await _records_of(self._slots.doors, slot)):
+            if any(position > self._position for position, _ in await _records_of(self._slots.runtime, slot)):
                 return False
             key = slot.next
 
@@ -211,8 +211,8 @@ class ObjectFollower:
 class ObjectLog:
     """`log.SharedLog` on an object store whose names are taken once (see `objects.probe`)."""
 
-    def __init__(self, doors: Doors, store: ObjectStore) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
+        self._runtime = runtime
         self._store = store
         self._writers: dict[str, ObjectWriter] = {}
         self._opened: dict[str, _Opened] = {}
@@ -223,7 +223,7 @@ class ObjectLog:
         slots = self._slots(pchannel)
         try:
             start = await self._start(slots, replay_from)
-            opened = _Opened(term, self._doors.random.token(), replay_from, start)
+            opened = _Opened(term, self._runtime.random.token(), replay_from, start)
             await self._walk_and_claim(slots, Walk(slots, start), opened, replay_from)
         except CorruptedError:
             await confirm()  # a newer owner may have truncated the log meanwhile
@@ -267,7 +267,7 @@ class ObjectLog:
         finally:
             walk.stop()
         if last is not None:
-            opened.end, opened.bound = (await _records_of(self._doors, last))[-1][0], last.next
+            opened.end, opened.bound = (await _records_of(self._runtime, last))[-1][0], last.next
 
     async def _walk_to_own_fence(self, slots: Slots, walk: Walk, opened: _Opened, replay_from: Position) -> Slot | None:
         """The last slot with records before it."""
@@ -296,7 +296,7 @@ class ObjectLog:
     async def _claim(self, slots: Slots, key: Key, opened: _Opened) -> bool:
         """Put the fence; whether it is there now. StorageError when the store does not say so in time."""
         fence = encode_fence(slots.pchannel, key, opened.writer, opened.term)
-        deadline_s, pause_s = self._doors.clock.monotonic_s() + CLAIM_WITHIN_S, _BACKOFF_S
+        deadline_s, pause_s = self._runtime.clock.monotonic_s() + CLAIM_WITHIN_S, _BACKOFF_S
         while True:
             try:
                 await self._store.put(slots.name(key), fence)
@@ -304,9 +304,9 @@ class ObjectLog:
             except ObjectExistsError:
                 return False
             except StorageError:
-                if self._doors.clock.monotonic_s() >= deadline_s:
+                if self._runtime.clock.monotonic_s() >= deadline_s:
                     raise
-            await self._doors.clock.sleep(pause_s)
+            await self._runtime.clock.sleep(pause_s)
             pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
 
     async def extent(self, pchannel: str) -> Extent:
@@ -332,7 +332,7 @@ class ObjectLog:
                     walk.key = slot.next
                 if slot is None:
                     raise await slots.missing(walk.key)
-                for entry in await _records_of(self._doors, slot):
+                for entry in await _records_of(self._runtime, slot):
                     if after < entry[0] <= end:
                         yield entry
         finally:
@@ -369,7 +369,7 @@ class ObjectLog:
         return known
 
     def _slots(self, pchannel: str) -> Slots:
-        return Slots(self._doors, self._store, pchannel)
+        return Slots(self._runtime, self._store, pchannel)
 
 
 def deletable(below: Sequence[Key], fences: Set[Key]) -> list[Key]:
@@ -388,10 +388,10 @@ def _ahead_of(key: Key) -> Key:
     return Key(key.term, steps * SLOT_STRIDE)
 
 
-async def _records_of(doors: Doors, slot: Slot) -> list[tuple[Position, memoryview]]:
+async def _records_of(runtime: Runtime, slot: Slot) -> list[tuple[Position, memoryview]]:
     """The slot's records, checked; off the loop when that takes long."""
     if slot.is_fence:
         return []
     if len(slot.data) <= _INLINE_BYTES_MAX:
         return slot.records()
-    return await doors.compute.run_io(slot.records)
+    return await runtime.compute.run_io(slot.records)

@@ -16,7 +16,7 @@ from typing import Final
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
 from elanus.base.limits import MIB
 from elanus.base.runtime.futures import open_outcome, settle
-from elanus.base.runtime.interfaces import Doors, Job
+from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.model.channel import Position
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
@@ -32,8 +32,8 @@ LIST_AFTER_SLOTS: Final = 3
 class Slots:
     """The stored slots and marks of one pchannel."""
 
-    def __init__(self, doors: Doors, store: ObjectStore, pchannel: str) -> None:
-        self.doors = doors
+    def __init__(self, runtime: Runtime, store: ObjectStore, pchannel: str) -> None:
+        self.runtime = runtime
         self.pchannel = pchannel
         self._store = store
 
@@ -151,7 +151,7 @@ class Walk:
         while self._hints and len(self._ahead) < allowed:
             key = self._hints.popleft()
             found: asyncio.Future[Slot | None] = open_outcome()
-            job = self._slots.doors.tasks.spawn(self._fetch(key, found), name=f"log read {self._slots.pchannel}")
+            job = self._slots.runtime.tasks.spawn(self._fetch(key, found), name=f"log read {self._slots.pchannel}")
             self._ahead[key] = (job, found)
 
     async def _fetch(self, key: Key, found: asyncio.Future[Slot | None]) -> None:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 from elanus.access.authorize import Rights
 from elanus.access.passwords import matches
 from elanus.base.errors import OverloadedError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
 
@@ -51,10 +51,10 @@ class Credential(NamedTuple):
 class Logins:
     """See the module's head."""
 
-    def __init__(self, doors: Doors) -> None:
-        self._compute = doors.compute
-        self._clock = doors.clock
-        self._secret = doors.random.token().encode()
+    def __init__(self, runtime: Runtime) -> None:
+        self._compute = runtime.compute
+        self._clock = runtime.clock
+        self._secret = runtime.random.token().encode()
         """What the digests of passwords are keyed with."""
         self._right: dict[bytes, tuple[str, str]] = {}
         """User and hash, by the digest of what was sent."""

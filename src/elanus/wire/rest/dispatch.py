@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
 from elanus.http.headers import Headers
 from elanus.model.caller import Caller
@@ -42,9 +42,9 @@ _HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accep
 class RestFront:
     """Answers whatever comes over HTTP and is not gRPC."""
 
-    def __init__(self, doors: Doors, calls: Calls, *, version: str, allowed: frozenset[str]) -> None:
+    def __init__(self, runtime: Runtime, calls: Calls, *, version: str, allowed: frozenset[str]) -> None:
         """`allowed`: origins and host names that web pages may come from, see `guard`."""
-        self._doors = doors
+        self._runtime = runtime
         self._calls = calls
         self._version = version
         self._allowed = allowed
@@ -106,7 +106,7 @@ class RestFront:
             authorization=headers.get(b"authorization", b"").decode("latin-1"),
             address=request.peer.address,
             certificate=request.peer.subject,
-            deadline_s=self._doors.clock.monotonic_s() + _seconds(headers),
+            deadline_s=self._runtime.clock.monotonic_s() + _seconds(headers),
         )
 
     async def _answer(
@@ -116,7 +116,7 @@ class RestFront:
         caller = RestCaller(
             partial(self._calls.perform, sender),
             partial(self._calls.exchange, sender),
-            self._doors.compute,
+            self._runtime.compute,
             len(data),
             sender.database,
             headers.get(b"accept-type-allow-int64", b"true").lower() not in (b"false", b"f", b"0"),
@@ -128,7 +128,7 @@ class RestFront:
             return await answering(caller, await caller.converted(len(data), body_of, kind, data))
 
         try:
-            return await self._doors.tasks.timeout(_seconds(headers), answer())
+            return await self._runtime.tasks.timeout(_seconds(headers), answer())
         except TimeoutError:
             return _told(408, TIMED_OUT, "request timeout")
         except NotAuthenticatedError as error:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from elanus.base.errors import ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import HttpRequest, HttpResponse
 from elanus.http.headers import Headers
 from elanus.model.errors import BadParameterError, CallerError
@@ -56,9 +56,9 @@ PATHS: Final[Mapping[str, _Path]] = {
 class BackupFront:
     """Answers these paths."""
 
-    def __init__(self, doors: Doors, calls: Calls, backups: Backups, allowed: frozenset[str]) -> None:
+    def __init__(self, runtime: Runtime, calls: Calls, backups: Backups, allowed: frozenset[str]) -> None:
         """`allowed`: see `rest.guard`."""
-        self._clock = doors.clock
+        self._clock = runtime.clock
         self._calls = calls
         self._allowed = allowed
         self._rows = {name: _row(name, path, getattr(backups, name)) for name, path in PATHS.items()}

@@ -11,7 +11,7 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError, StorageError
 from elanus.base.limits import MIB
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.http.tls import serving_context
 
 FILE_BYTES_MAX: Final = 1 * MIB
@@ -51,9 +51,9 @@ class Loaded(msgspec.Struct, frozen=True):
 class Certificates:
     """See the module's head. Any thread may read `current`."""
 
-    def __init__(self, doors: Doors, files: CertificateFiles) -> None:
+    def __init__(self, runtime: Runtime, files: CertificateFiles) -> None:
         """CertificateError."""
-        self._doors = doors
+        self._runtime = runtime
         self._files = files
         self._seen = self._read()
         self.current = self._load(self._seen)
@@ -61,7 +61,7 @@ class Certificates:
     async def refresh(self) -> bool:
         """Take what the files hold now; whether it has changed. CertificateError, once for each change that cannot be
         used; what was there before stays."""
-        seen = await self._doors.compute.run_io(self._read)
+        seen = await self._runtime.compute.run_io(self._read)
         if seen == self._seen:
             return False
         self._seen = seen
@@ -74,7 +74,7 @@ class Certificates:
 
     def _content(self, path: str) -> bytes:
         try:
-            return self._doors.files.read(path, 0, FILE_BYTES_MAX) if path else b""
+            return self._runtime.files.read(path, 0, FILE_BYTES_MAX) if path else b""
         except (FileNotFoundError, StorageError):
             return b""
 

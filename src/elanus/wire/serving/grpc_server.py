@@ -16,7 +16,7 @@ import grpc
 import grpc.aio
 
 from elanus.base.limits import REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.caller import Caller
 from elanus.model.errors import CallerError
 from elanus.nodes.protocols.contracts import Frontend
@@ -45,16 +45,22 @@ class GrpcServer:
     """One server over one `Frontend`. Start once, stop once."""
 
     def __init__(
-        self, frontend: Frontend, doors: Doors, *, report: Report, observe: Observe, connection_age_s_max: float = 0.0
+        self,
+        frontend: Frontend,
+        runtime: Runtime,
+        *,
+        report: Report,
+        observe: Observe,
+        connection_age_s_max: float = 0.0,
     ) -> None:
         """`connection_age_s_max`: a connection of about that age (within a tenth) is asked to end after its calls, so
         that clients behind a balancer of TCP connections spread anew over the servers there are; 0: never."""
         self._server: Any = None
         self._connection_age_s_max = connection_age_s_max
-        self._doors = doors
+        self._runtime = runtime
         self._health = Health()
         self._credentials: Any = None
-        self._calls = Calls(frontend, doors, report=report, observe=observe)
+        self._calls = Calls(frontend, runtime, report=report, observe=observe)
         self._handlers: dict[str, Any] = {
             f"/{SERVICE}/{name}": grpc.unary_unary_rpc_method_handler(partial(self._answer, name))
             for name in self._calls.names
@@ -92,9 +98,9 @@ class GrpcServer:
         self._health.stopping.set()
         if self._server is None:
             return
-        end_s = self._doors.clock.monotonic_s() + grace_s
+        end_s = self._runtime.clock.monotonic_s() + grace_s
         await self._server.stop(grace_s)
-        await self._calls.finish(end_s - self._doors.clock.monotonic_s())
+        await self._calls.finish(end_s - self._runtime.clock.monotonic_s())
 
     async def _answer(self, name: str, data: bytes, context: Any) -> bytes:
         """When the client cancels or hangs up, gRPC cancels this; what changes something runs to its end."""
@@ -119,7 +125,7 @@ class GrpcServer:
             authorization=str(sent.get("authorization", "")),
             address=context.peer(),
             certificate=subject_of(context) if self._credentials else "",
-            deadline_s=inf if remaining_s is None else self._doors.clock.monotonic_s() + remaining_s,
+            deadline_s=inf if remaining_s is None else self._runtime.clock.monotonic_s() + remaining_s,
         )
 
     async def _watch(self, data: bytes, context: Any) -> AsyncIterator[bytes]:

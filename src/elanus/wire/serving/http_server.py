@@ -8,7 +8,7 @@ from functools import partial
 
 from elanus import __version__
 from elanus.base.limits import REQUEST_BYTES_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.http.application import GrpcCall, GrpcError, HttpRequest, HttpResponse, Method, Site
 from elanus.http.grpc import Status
 from elanus.http.limits import HttpLimits
@@ -33,7 +33,7 @@ class HttpServer:
     def __init__(
         self,
         frontend: Frontend,
-        doors: Doors,
+        runtime: Runtime,
         *,
         report: Report,
         observe: Observe,
@@ -41,8 +41,8 @@ class HttpServer:
         web_origins: frozenset[str] = frozenset(),
     ) -> None:
         """`connection_age_s_max`: as for `GrpcServer`. `web_origins`: see `rest.guard`."""
-        self._doors = doors
-        self._calls = Calls(frontend, doors, report=report, observe=observe)
+        self._runtime = runtime
+        self._calls = Calls(frontend, runtime, report=report, observe=observe)
         self._connection_age_s_max = connection_age_s_max
         self._health = Health()
         self._tls: Callable[[], ssl.SSLContext] | None = None
@@ -52,7 +52,7 @@ class HttpServer:
         }
         methods[CHECK.encode()] = Method(self._health.check)
         methods[WATCH.encode()] = Method(stream=self._health.watch)
-        rest = RestFront(doors, self._calls, version=__version__, allowed=web_origins)
+        rest = RestFront(runtime, self._calls, version=__version__, allowed=web_origins)
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large)
         self._rest = rest
         self._backups: BackupFront | None = None
@@ -69,7 +69,7 @@ class HttpServer:
 
     def offer_backups(self, backups: Backups) -> None:
         """Serve `elanus backup` and `elanus restore`, too. Before `start`."""
-        self._backups = BackupFront(self._doors, self._calls, backups, self._allowed)
+        self._backups = BackupFront(self._runtime, self._calls, backups, self._allowed)
 
     async def _respond(self, request: HttpRequest) -> HttpResponse:
         """The answer to what is not gRPC."""
@@ -80,9 +80,9 @@ class HttpServer:
     async def start(self, addresses: Sequence[str], *, shares_port: bool = False) -> tuple[int, ...]:
         """Listen on `host:port` and `unix:/path` addresses; gives the bound ports (1 for a path). `shares_port`: on
         ports on which other processes listen, too. InUseError."""
-        self._server.tell_time(lambda: self._doors.clock.now_ms() / 1000)
+        self._server.tell_time(lambda: self._runtime.clock.now_ms() / 1000)
         if self._connection_age_s_max:
-            self._server.limit_age(self._connection_age_s_max, self._doors.random.uniform)
+            self._server.limit_age(self._connection_age_s_max, self._runtime.random.uniform)
         return tuple([await self._listen(address, shares_port) for address in addresses])
 
     async def _listen(self, address: str, shares_port: bool) -> int:
@@ -103,7 +103,7 @@ class HttpServer:
         await self._server.stop(grace_s)
 
     async def _answer(self, name: str, data: bytes, call: GrpcCall) -> bytes:
-        caller = caller_of(call.headers, call.peer, self._doors.clock.monotonic_s())
+        caller = caller_of(call.headers, call.peer, self._runtime.clock.monotonic_s())
         try:
             response = await self._calls.answer(name, data, caller)
         except CallerError as error:

@@ -54,7 +54,7 @@ class BackupCalls(AccessControl):
             moment = await restores.completed(leader, record, request.moment)
             access = await restores.with_access(leader, request.moment)
             key = paths.restoration(record.restore_id, record.token)
-            file = await write_file(leader.ground.doors, leader.ground.objects, key, encode_moment(moment))
+            file = await write_file(leader.context.runtime, leader.context.objects, key, encode_moment(moment))
             finishing = replace(stored, msgspec.structs.replace(record, state=RestoreState.FINISHING))
             intent_id = (await leader.ids.allocate(1)).first
             await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + access)

@@ -37,7 +37,7 @@ class Defining:
             leader = self._make(lead)
             await leader.prepare()
             self._leading = leader
-            allotment = Allotment(leader.ground.doors.clock, leader.peers)
+            allotment = Allotment(leader.context.runtime.clock, leader.peers)
             self.tasks.spawn(allotment.follow(), name="allotment of limits")
             await leader.start()
             self.is_started = True
@@ -59,7 +59,7 @@ class Defining:
     @property
     def tasks(self) -> Tasks:
         """Runs the calls that change something; they end when another coordinator is elected."""
-        return self.leader.ground.doors.tasks
+        return self.leader.context.runtime.tasks
 
     @asynccontextmanager
     async def defining(self) -> AsyncIterator[None]:
@@ -103,7 +103,7 @@ class Defining:
         known = None if collection_id is None else leader.catalog.collections.get(collection_id)
         logged = await leader.definitions.logged(transaction, "" if known is None else known.record.vchannels[0])
         try:
-            await run(leader.ground.meta, logged, (leader.guard,))
+            await run(leader.context.meta, logged, (leader.guard,))
         except OutcomeUnknownError:
             leader.ddl.doubt()
             raise

@@ -42,7 +42,7 @@ class ImportCalls(Defining):
                 partition_ids=numbered_partitions(ids) if by_key else (ids[partition],),
                 groups=request.groups,
                 options=request.options,
-                created_ms=leader.ground.doors.clock.now_ms(),
+                created_ms=leader.context.runtime.clock.now_ms(),
             )
             try:
                 await leader.imports.begin(collection, job, leader.definitions)

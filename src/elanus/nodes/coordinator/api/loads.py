@@ -112,11 +112,11 @@ class Loads(Defining):
     async def _soon(self, collection_id: int) -> None:
         """Give a small load the time to finish before the client asks for its progress."""
         leader = self.leader
-        job = leader.ground.doors.tasks.spawn(leader.reconcile(collection_id), name="load")
+        job = leader.context.runtime.tasks.spawn(leader.reconcile(collection_id), name="load")
         for _ in range(50):
             if job.done():
                 return
-            await leader.ground.doors.clock.sleep(LOAD_WAIT_S / 50)
+            await leader.context.runtime.clock.sleep(LOAD_WAIT_S / 50)
 
     @confirmed
     async def load_state(self, request: PartitionsRequest) -> LoadState:

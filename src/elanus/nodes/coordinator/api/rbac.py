@@ -27,13 +27,13 @@ class AccessControl(Defining):
         """The proxies that go by a policy, for this lead."""
         leader = self.leader
         if self._holders is None or self._holders[0] is not leader:
-            self._holders = leader, PolicyHolders(leader.ground.doors, leader.peers)
+            self._holders = leader, PolicyHolders(leader.context.runtime, leader.peers)
         return self._holders[1]
 
     # --- reading ----------------------------------------------------------------------------------------------------
     @confirmed
     async def policy(self) -> Policy:
-        return (await fetch_policy(self.leader.ground.meta)).policy
+        return (await fetch_policy(self.leader.context.meta)).policy
 
     async def lend_policy(self, node_id: int, known_version: int) -> Policy | None:
         self.holders.asks(node_id, known_version)
@@ -44,38 +44,38 @@ class AccessControl(Defining):
     async def set_first_password(self, password_hash: str) -> None:
         async with self.defining():
             leader = self.leader
-            known = await fetch_policy(leader.ground.meta)
+            known = await fetch_policy(leader.context.meta)
             if known.stored is None:
                 root = User(name=ROOT, password_hash=password_hash)
                 first = msgspec.structs.replace(FIRST_POLICY, users=(root,))
-                await run(leader.ground.meta, await leader.definitions.logged(known.changed(first)), (leader.guard,))
+                await run(leader.context.meta, await leader.definitions.logged(known.changed(first)), (leader.guard,))
 
     @uninterrupted
     async def change_policy(self, request: PolicyChange) -> None:
         leader, holders = self.leader, self.holders
         async with self.defining():
-            old = await fetch_policy(leader.ground.meta)
+            old = await fetch_policy(leader.context.meta)
             changed = await leader.definitions.logged(old.changed(request.applied(old.policy)))
-            await run(leader.ground.meta, changed, (leader.guard,))
-            new = (await fetch_policy(leader.ground.meta)).policy
+            await run(leader.context.meta, changed, (leader.guard,))
+            new = (await fetch_policy(leader.context.meta)).policy
         await holders.tell(new)
         if takes_away(request):
             await holders.wait_for(new.version)
 
     async def moved_grants(self, old: tuple[str, str], new: tuple[str, str]) -> Transaction:
         """What lets the grants on a collection, given as (database, name), follow it to another name."""
-        known = await fetch_policy(self.leader.ground.meta)
+        known = await fetch_policy(self.leader.context.meta)
         return known.changed(with_renamed(known.policy, old, new))
 
     async def dropped_grants(self, database: str) -> Transaction:
         """What lets the grants in a database go with it."""
-        known = await fetch_policy(self.leader.ground.meta)
+        known = await fetch_policy(self.leader.context.meta)
         return known.changed(without_database(known.policy, database))
 
     async def tell_grants(self) -> None:
         """Let the proxies know what has become of the grants on what was dropped or renamed. Nobody waits for one that
         cannot be reached: there is nothing of the old name that it could give away."""
-        policy = (await fetch_policy(self.leader.ground.meta)).policy
+        policy = (await fetch_policy(self.leader.context.meta)).policy
         if policy.version != self._told_version:
             self._told_version = policy.version
             await self.holders.tell(policy)

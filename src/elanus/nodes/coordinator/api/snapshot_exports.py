@@ -64,20 +64,20 @@ class SnapshotExports(SnapshotCalls):
 
     async def export_snapshot(self, request: ExportSnapshotRequest) -> SnapshotExportReply:
         begun: list[SnapshotExportReply] = []
-        self.leader.ground.places.check(request.place)
+        self.leader.context.places.check(request.place)
 
         async def begin() -> None:
             async with self.defining():
-                leader, doors = self.leader, self.leader.ground.doors
+                leader, runtime = self.leader, self.leader.context.runtime
                 stored, snapshot = await self._snapshot(request)
                 moment = for_others(await self._moment(stored.record))
                 job_id = (await leader.ids.allocate(1)).first
                 export = SnapshotExport(
                     place=request.place,
-                    file=f"{request.place.rstrip('/')}/{backup_key(backup_name(moment, doors.random.token()))}",
+                    file=f"{request.place.rstrip('/')}/{backup_key(backup_name(moment, runtime.random.token()))}",
                     file_count=len(moment.files),
                     size_bytes=sum(file.size_bytes for file in moment.files.values()),
-                    started_ms=doors.clock.now_ms(),
+                    started_ms=runtime.clock.now_ms(),
                 )
                 changed = msgspec.structs.replace(snapshot, exports={**_remembered(snapshot), job_id: export})
                 await leader.keeping.change_snapshot(stored, changed)
@@ -91,16 +91,16 @@ class SnapshotExports(SnapshotCalls):
         self._carry(job_id, partial(self._export, job_id), partial(self._end_export, job_id))
 
     async def _export(self, job_id: int) -> None:
-        ground = self.leader.ground
+        context = self.leader.context
         stored, _, export = await self._one_export(job_id)
         moment = for_others(await self._moment(stored.record))
-        place = await ground.places.open(export.place, writes=True)
+        place = await context.places.open(export.place, writes=True)
 
         def copied() -> None:
             self._copied[job_id] += 1
 
         try:
-            await Export(ground.doors, ground.objects, place).copy(moment, split_address(export.file)[1], copied)
+            await Export(context.runtime, context.objects, place).copy(moment, split_address(export.file)[1], copied)
             await self._end_export(job_id)
         finally:
             del self._copied[job_id]
@@ -108,7 +108,7 @@ class SnapshotExports(SnapshotCalls):
     async def _end_export(self, job_id: int, reason: str = "") -> None:
         async with self.defining():
             stored, snapshot, export = await self._one_export(job_id)
-            now_ms, reason = self.leader.ground.doors.clock.now_ms(), reason[:REASON_LENGTH_MAX]
+            now_ms, reason = self.leader.context.runtime.clock.now_ms(), reason[:REASON_LENGTH_MAX]
             ended = msgspec.structs.replace(export, ended_ms=now_ms, reason=reason)
             changed = msgspec.structs.replace(snapshot, exports={**snapshot.exports, job_id: ended})
             await self.leader.keeping.change_snapshot(stored, changed)

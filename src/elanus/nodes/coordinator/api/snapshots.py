@@ -116,14 +116,14 @@ class SnapshotCalls(BackupCalls):
                 collection=record.name,
                 collection_id=record.collection_id,
                 partitions=tuple(partition.name for partition in record.partitions),
-                created_ms=leader.ground.doors.clock.now_ms(),
+                created_ms=leader.context.runtime.clock.now_ms(),
             )
             await capture.take(leader, [record], snapshot)
 
     @uninterrupted
     async def drop_snapshot(self, request: SnapshotRequest) -> None:
         async with self.defining():
-            keeping, now_ms = self.leader.keeping, self.leader.ground.doors.clock.now_ms()
+            keeping, now_ms = self.leader.keeping, self.leader.context.runtime.clock.now_ms()
             stored, snapshot = await self._snapshot(request)
             number = stored.record.moment_id
             restored = {
@@ -154,7 +154,7 @@ class SnapshotCalls(BackupCalls):
         async with self.defining():
             leader = self.leader
             stored, snapshot = await self._snapshot(request)
-            now_ms, pin_id = leader.ground.doors.clock.now_ms(), (await leader.ids.allocate(1)).first
+            now_ms, pin_id = leader.context.runtime.clock.now_ms(), (await leader.ids.allocate(1)).first
             pins = {number: until_ms for number, until_ms in snapshot.pins.items() if until_ms > now_ms}
             pins[pin_id] = now_ms + 1000 * (request.ttl_s or PIN_S)
             await leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
@@ -180,7 +180,7 @@ class SnapshotCalls(BackupCalls):
                     snapshot=snapshot.name,
                     database=request.new_database or snapshot.database,
                     collection=request.new_name,
-                    started_ms=self.leader.ground.doors.clock.now_ms(),
+                    started_ms=self.leader.context.runtime.clock.now_ms(),
                 )
                 begun.append(await self._begin_restore((await self._moment(stored.record)).collections[0], job))
 
@@ -190,13 +190,13 @@ class SnapshotCalls(BackupCalls):
     async def restore_external_snapshot(self, request: RestoreExternalRequest) -> int:
         begun: list[int] = []
         address, key = split_address(request.file)
-        moment = await read_description(await self.leader.ground.places.open(address, writes=False), key)
+        moment = await read_description(await self.leader.context.places.open(address, writes=False), key)
         job = SnapshotRestore(
             snapshot_id=0,
             snapshot=parse_backup_key(key),
             database=request.database or DEFAULT_DATABASE,
             collection=request.new_name,
-            started_ms=self.leader.ground.doors.clock.now_ms(),
+            started_ms=self.leader.context.runtime.clock.now_ms(),
             file=request.file,
         )
 
@@ -216,8 +216,8 @@ class SnapshotCalls(BackupCalls):
         return draft.restore_id
 
     async def _moment(self, record: MomentRecord) -> Moment:
-        ground = self.leader.ground
-        data = await read_verified(ground.doors, ground.objects, record.file)
+        context = self.leader.context
+        data = await read_verified(context.runtime, context.objects, record.file)
         return decode_moment(data, record.file.key)
 
     def _spawn(self, restore_id: int) -> None:
@@ -229,7 +229,7 @@ class SnapshotCalls(BackupCalls):
         self, job_id: int, step: Callable[[], Awaitable[None]], give_up: Callable[[str], Awaitable[None]]
     ) -> None:
         """Have the step taken in the background, again while it fails for now; `give_up` is told why it cannot be."""
-        clock, events = self.leader.ground.doors.clock, self.leader.ground.events
+        clock, events = self.leader.context.runtime.clock, self.leader.context.events
 
         async def fault_of(step: Callable[[], Awaitable[None]]) -> str | None:
             until_s = clock.monotonic_s() + FAILING_S_MAX
@@ -255,19 +255,19 @@ class SnapshotCalls(BackupCalls):
 
     async def _source(self, job: SnapshotRestore) -> tuple[Moment, Place]:
         """What a job restores, and where its files are. SnapshotNotFoundError, BadParameterError."""
-        ground = self.leader.ground
+        context = self.leader.context
         if job.file:
             address, key = split_address(job.file)
-            place = await ground.places.open(address, writes=False)
+            place = await context.places.open(address, writes=False)
             return await read_description(place, key), place
         snapshots = {one.record.moment_id: one.record for one in await self.leader.keeping.snapshots()}
         if job.snapshot_id not in snapshots:
             raise SnapshotNotFoundError(job.snapshot)
-        return await self._moment(snapshots[job.snapshot_id]), Place(ground.objects)
+        return await self._moment(snapshots[job.snapshot_id]), Place(context.objects)
 
     async def _restore(self, restore_id: int) -> None:
         stored = await self.leader.keeping.restore(restore_id)
-        record, ground, job = stored.record, self.leader.ground, stored.record.job
+        record, context, job = stored.record, self.leader.context, stored.record.job
         assert job is not None
         moment, source = await self._source(job)
         one = renamed(moment.collections[0], (job.database, job.collection))
@@ -279,7 +279,7 @@ class SnapshotCalls(BackupCalls):
             first_id=job.first_id,
             token=job.file_token,
         )
-        moving = Moving(ground.doors, Copying(ground.doors, source, ground.objects), draft, moment.timestamp)
+        moving = Moving(context.runtime, Copying(context.runtime, source, context.objects), draft, moment.timestamp)
         self._moving[restore_id] = moving, sum(len(manifest.segments) for manifest in one.manifests)
         try:
             with blaming(job.snapshot) if job.file else nullcontext():

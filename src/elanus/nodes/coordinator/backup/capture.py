@@ -69,7 +69,7 @@ async def take(leader: Leader, collections: Sequence[Collection], snapshot: Kept
 
 async def _in_time(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]) -> T:
     try:
-        return await leader.ground.doors.tasks.timeout(seconds, steps)
+        return await leader.context.runtime.tasks.timeout(seconds, steps)
     except TimeoutError:
         raise UnavailableError(
             f"what was written could not be flushed within {seconds:.0f} s: see whether the disk is full, and try again"
@@ -79,9 +79,9 @@ async def _in_time(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]
 async def _taken(leader: Leader, collections: Sequence[Collection]) -> Moment:
     timestamp = await _pass(leader)
     await _flush(leader, collections, timestamp)
-    pointers = {one.record.vchannel: one for one in await fetch_all(leader.ground.meta, ShardPointer, SHARDS)}
-    cluster = await fetch(leader.ground.meta, Cluster, CLUSTER)
-    access = await fetch(leader.ground.meta, AccessRecord, ACCESS)
+    pointers = {one.record.vchannel: one for one in await fetch_all(leader.context.meta, ShardPointer, SHARDS)}
+    cluster = await fetch(leader.context.meta, Cluster, CLUSTER)
+    access = await fetch(leader.context.meta, AccessRecord, ACCESS)
     return Moment(
         cluster_id="" if cluster is None else cluster.record.cluster_id,
         timestamp=timestamp,
@@ -121,7 +121,7 @@ async def _flush_shard(leader: Leader, vchannel: str, timestamp: int) -> None:
         if status.flushed_timestamp >= min(timestamp, status.last_timestamp):
             return
         await ask(pchannel, lambda node: node.flush(vchannel))
-        await leader.ground.doors.clock.sleep(pause_s)
+        await leader.context.runtime.clock.sleep(pause_s)
         pause_s = min(2 * pause_s, POLL_S_MAX)
 
 
@@ -129,7 +129,7 @@ async def _collection(
     leader: Leader, collection: Collection, pointers: Mapping[str, Stored[ShardPointer]], timestamp: int
 ) -> CollectionMoment:
     load = leader.catalog.loads.get(collection.collection_id)
-    manifests = [await leader.ground.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
+    manifests = [await leader.context.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
     if any(manifest.readable_from > timestamp for manifest in manifests):
         raise UnavailableError(f"{collection.name}: a merge has purged rows that were there: take the moment again")
     return CollectionMoment(

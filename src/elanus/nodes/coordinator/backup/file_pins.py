@@ -34,7 +34,7 @@ from elanus.meta.records import (
 from elanus.meta.store import Compare, Delete, Put, Transaction
 from elanus.model.segment import FileRef
 from elanus.model.snapshots import KeptSnapshot, SnapshotRestore
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
 from elanus.nodes.protocols.backup import KEPT_S, KeptMoment, LetGoError
@@ -54,20 +54,20 @@ class Keeping:
 
     def __init__(
         self,
-        ground: Surroundings,
+        context: CoordinatorContext,
         guard: Compare,
         collector: Collector,
         definitions: DefinitionLog,
         mark: Callable[[int], None],
     ) -> None:
         """`mark` has a collection's files looked at."""
-        self._ground = ground
-        self._meta = ground.meta
+        self._context = context
+        self._meta = context.meta
         self._guard = guard
         self._collector = collector
         self._definitions = definitions
         self._mark = mark
-        self._loop = Loop(ground.doors, "keeping of files", self.end_old, Pace(LOOK_S), ground.events)
+        self._loop = Loop(context.runtime, "keeping of files", self.end_old, Pace(LOOK_S), context.events)
 
     async def start(self) -> None:
         """Keep from the collector what earlier leads have promised to keep, and end what is old. Before anything is
@@ -75,7 +75,7 @@ class Keeping:
         for stored in await fetch_all(self._meta, MomentRecord, MOMENTS):
             file = stored.record.file
             try:
-                data = await read_verified(self._ground.doors, self._ground.objects, file)
+                data = await read_verified(self._context.runtime, self._context.objects, file)
             except ObjectNotFoundError:  # Whoever took it died before it was whole.
                 await run(self._meta, remove(stored), (self._guard,))
                 continue
@@ -85,13 +85,13 @@ class Keeping:
         self._loop.start()
 
     def _later_ms(self) -> int:
-        return self._ground.doors.clock.now_ms() + KEPT_MS
+        return self._context.runtime.clock.now_ms() + KEPT_MS
 
     # --- moments ----------------------------------------------------------------------------------------------------
     async def keep(self, moment_id: int, moment: Moment, snapshot: KeptSnapshot | None = None) -> KeptMoment:
         """Store the moment, and keep its files from now on; a snapshot's until it is dropped."""
-        ground, data = self._ground, encode_moment(moment)
-        key = paths.moment(moment_id, ground.doors.random.token())
+        context, data = self._context, encode_moment(moment)
+        key = paths.moment(moment_id, context.runtime.random.token())
         file = FileRef(key, len(data), checksum(data))
         record = MomentRecord(moment_id=moment_id, file=file, kept_until_ms=self._later_ms(), snapshot=snapshot)
         transaction = create(record)
@@ -100,7 +100,7 @@ class Keeping:
         await run(self._meta, transaction, (self._guard,))
         self._collector.keep(moment_id, key, moment.files)
         try:
-            await ground.objects.put(key, data)
+            await context.objects.put(key, data)
         except ElanusError:
             with if_possible():  # Else the next lead ends it, as it is not whole.
                 await self.end_moment(moment_id)
@@ -133,7 +133,7 @@ class Keeping:
             await self._end_moment(stored)
 
     async def _end_moment(self, stored: Stored[MomentRecord]) -> None:
-        await self._ground.objects.delete(stored.record.file.key)
+        await self._context.objects.delete(stored.record.file.key)
         await run(self._meta, remove(stored), (self._guard,))
         for collection_id in self._collector.let_go(stored.record.moment_id):
             self._mark(collection_id)
@@ -146,7 +146,7 @@ class Keeping:
         record = RestoreRecord(
             restore_id=restore_id,
             collection_ids=collection_ids,
-            token=self._ground.doors.random.token(),
+            token=self._context.runtime.random.token(),
             kept_until_ms=self._later_ms(),
             job=job,
         )
@@ -183,9 +183,9 @@ class Keeping:
     async def _end_restore(self, stored: Stored[RestoreRecord], reason: str = "") -> None:
         """Delete all that was brought for nothing, and the record; that of a job stays for a while, to be asked about.
         Nobody can finish what is given up."""
-        record, objects = stored.record, self._ground.objects
+        record, objects = stored.record, self._context.objects
         if record.state is RestoreState.EXPECTED:
-            given_up = ended(record, RestoreState.GIVEN_UP, self._ground.doors.clock.now_ms(), reason)
+            given_up = ended(record, RestoreState.GIVEN_UP, self._context.runtime.clock.now_ms(), reason)
             await run(self._meta, replace(stored, given_up), (self._guard,))
         if record.state is not RestoreState.DONE:
             for collection_id in record.collection_ids:
@@ -200,7 +200,7 @@ class Keeping:
     # --- the end ----------------------------------------------------------------------------------------------------
     async def end_old(self) -> None:
         """End what nobody has asked for in time."""
-        now_ms = self._ground.doors.clock.now_ms()
+        now_ms = self._context.runtime.clock.now_ms()
         for moment in await fetch_all(self._meta, MomentRecord, MOMENTS):
             if moment.record.snapshot is None and moment.record.kept_until_ms < now_ms:
                 await self._end_moment(moment)
@@ -209,7 +209,7 @@ class Keeping:
             if _is_old(restore.record, now_ms):
                 await self._end_restore(restore)
         if restores:
-            await collect_expired(self._ground.doors, self._ground.objects)
+            await collect_expired(self._context.runtime, self._context.objects)
 
 
 def _plan_of(record: RestoreRecord) -> str:

@@ -52,7 +52,7 @@ async def draft(leader: Leader, request: RestoreRequest, job: SnapshotRestore | 
         RestorePlace(ids.first + number, new_vchannels(leader.pchannels, ids.first + number, one.shard_count))
         for number, one in enumerate(request.collections, 1)
     )
-    first_id, token = ids.first + count + 1, leader.ground.token()
+    first_id, token = ids.first + count + 1, leader.context.token()
     if job is not None:
         job = msgspec.structs.replace(job, first_id=first_id, file_token=token)
     await leader.keeping.expect(ids.first, tuple(place.collection_id for place in places), job)
@@ -93,7 +93,7 @@ async def check_files(leader: Leader, moment: Moment) -> None:
 
 
 async def _check_file(leader: Leader, file: FileRef) -> None:
-    found = await leader.ground.objects.stat(file.key) if is_key(file.key) else None
+    found = await leader.context.objects.stat(file.key) if is_key(file.key) else None
     if found is None or found.size_bytes != file.size_bytes:
         raise BadParameterError(f"{file.key} was not brought")
 
@@ -105,7 +105,7 @@ async def completed(leader: Leader, record: RestoreRecord, moment: Moment) -> Mo
     check_names(leader, [*names, *((one.database, alias) for one in moment.collections for alias in one.aliases)])
     if len(leader.catalog.collections) + len(names) > COLLECTION_COUNT_MAX:
         raise CollectionLimitError(COLLECTION_COUNT_MAX)
-    if physical_ms(moment.timestamp) > leader.ground.doors.clock.now_ms() + AHEAD_MS_MAX:
+    if physical_ms(moment.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
         raise BadParameterError("the backup is of a time that has not come yet: set this machine's clock")
     created = await leader.oracle.go_on_above(moment.timestamp)
     databases = await _missing_databases(leader, moment, created)
@@ -170,5 +170,5 @@ async def with_access(leader: Leader, moment: Moment) -> Transaction:
         backup = unpacked(moment.access.packed)
     except CorruptedError as error:
         raise BadParameterError(f"the users and roles of this restore: {error.message}") from error
-    known = await fetch_policy(leader.ground.meta)
+    known = await fetch_policy(leader.context.meta)
     return known.changed(RestorePolicy(backup=backup).applied(known.policy))

@@ -27,7 +27,7 @@ from elanus.meta.catalog import assign, elected, fetch_channel, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.balance.streaming_probe import Reach
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import Streaming
 
 T = TypeVar("T")
@@ -86,10 +86,12 @@ def plan_followers(
 class Channels:
     """See the module's head."""
 
-    def __init__(self, ground: Surroundings, peers: Peers, term: int, names: tuple[str, ...], adopts: bool) -> None:
+    def __init__(
+        self, context: CoordinatorContext, peers: Peers, term: int, names: tuple[str, ...], adopts: bool
+    ) -> None:
         self.names = names
         self.owners: dict[str, int] = {}
-        self._ground = ground
+        self._context = context
         self._peers = peers
         self._term = term
         self._guard = elected(term)
@@ -102,7 +104,7 @@ class Channels:
         """Channels that are not open before they have a new term: the handle is dead, or a term may be written."""
         pace = Pace(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
         self._keepers = {
-            name: Loop(ground.doors, "owners of channels", partial(self._keep, name), pace, ground.events)
+            name: Loop(context.runtime, "owners of channels", partial(self._keep, name), pace, context.events)
             for name in names
         }
         self._settled = {name: asyncio.Event() for name in names}
@@ -113,7 +115,7 @@ class Channels:
         self._moved: Callable[[str, int], Awaitable[None]] | None = None
         self._opened: Callable[[str], None] | None = None
         self._leave: Callable[[], None] | None = None
-        self._reach = Reach(ground.doors, peers.streaming, self._ping, lambda: self._plan(self._wanted))
+        self._reach = Reach(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._wanted))
 
     # --- for others -------------------------------------------------------------------------------------------------
     def owner_of(self, pchannel: str) -> Streaming:
@@ -130,7 +132,7 @@ class Channels:
     async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
         """The owner's answer. UnavailableError while nobody owns the channel; ReplyLostError when the owner left."""
         node_id = self.owners.get(pchannel, 0)
-        return await self._peers.while_there(self._ground.doors.tasks, node_id, call(self.owner_of(pchannel)))
+        return await self._peers.while_there(self._context.runtime.tasks, node_id, call(self.owner_of(pchannel)))
 
     def report_failed(self, pchannel: str, term: int) -> None:
         """The owner's handle of this term is dead: it gets a new term."""
@@ -148,7 +150,7 @@ class Channels:
         node = self._peers.streaming.get(node_id)
         if node is None:
             raise UnavailableError(f"node {node_id} has left")
-        return await self._peers.while_there(self._ground.doors.tasks, node_id, call(node))
+        return await self._peers.while_there(self._context.runtime.tasks, node_id, call(node))
 
     def want_copies(self, copies: dict[str, int]) -> None:
         """How many delegators each channel should have; 1 where nothing is said."""
@@ -170,7 +172,7 @@ class Channels:
         self._moved, self._opened = moved, opened
         current = {}
         for name in self.names:
-            channel = await fetch_channel(self._ground.meta, name)
+            channel = await fetch_channel(self._context.meta, name)
             if channel is not None:
                 current[name] = channel.owner.record.owner
         self._plan(current)
@@ -211,7 +213,7 @@ class Channels:
             if name in held:
                 self._start_to_part(name, node_id, term)
             else:
-                self._ground.events.warning("channel.lost", pchannel=name, node=node_id)
+                self._context.events.warning("channel.lost", pchannel=name, node=node_id)
                 del self.owners[name]
                 self._keepers[name].wake()
 
@@ -224,7 +226,7 @@ class Channels:
             for node_id in chosen ^ (self.followers[name] - {self.owners[name]}):
                 if (name, node_id) not in self._mending:
                     self._mending.add((name, node_id))
-                    self._ground.doors.tasks.spawn(
+                    self._context.runtime.tasks.spawn(
                         self._mend_follower(name, node_id, node_id in chosen), name=f"follower of {name}"
                     )
 
@@ -239,11 +241,11 @@ class Channels:
             if self._moved is not None:
                 await self._moved(name, node_id)
         except ElanusError as error:
-            self._ground.events.warning("channel.follow_failed", pchannel=name, node=node_id, error=error.message)
+            self._context.events.warning("channel.follow_failed", pchannel=name, node=node_id, error=error.message)
             await self._check_leading()
             if error.action is Action.UNSUPPORTED:
                 return  # No log of this kind is ever followed: trying again changes nothing.
-            await self._ground.doors.clock.sleep(RETRY_S)
+            await self._context.runtime.clock.sleep(RETRY_S)
         finally:
             self._mending.discard((name, node_id))
         self._mend_followers()
@@ -270,7 +272,7 @@ class Channels:
     async def _check_leading(self) -> None:
         """FencedError, which ends this coordinator's lead, if another was elected; a fenced node is none of that."""
         try:
-            await run(self._ground.meta, Transaction(), (self._guard,))
+            await run(self._context.meta, Transaction(), (self._guard,))
         except ElanusError as error:
             if error.action is Action.FENCED:
                 raise
@@ -279,7 +281,7 @@ class Channels:
         node = self._peers.streaming.get(node_id)
         if node is None:
             raise UnavailableError(f"node {node_id} has left")
-        channel = await fetch_channel(self._ground.meta, name)
+        channel = await fetch_channel(self._context.meta, name)
         before = self.owners.get(name)
         if name in self._unknown and channel is not None and channel.owner.record.owner == node_id:
             self._unknown.discard(name)
@@ -288,11 +290,11 @@ class Channels:
             transaction, term = assign(channel, name, node_id)
             # Nobody may ever know whether this is written, which takes it from its owner, and the plan may change.
             self._needing_term.add(name)
-            await run(self._ground.meta, transaction, (self._guard,))
+            await run(self._context.meta, transaction, (self._guard,))
         self._terms[name] = term
         if before != node_id:
             self.owners.pop(name, None)
-        await self._peers.while_there(self._ground.doors.tasks, node_id, node.assign(name, term))
+        await self._peers.while_there(self._context.runtime.tasks, node_id, node.assign(name, term))
         self._needing_term.discard(name)
         self.owners[name] = node_id
         self.followers[name].discard(node_id)
@@ -309,19 +311,19 @@ class Channels:
     def _start_to_part(self, name: str, node_id: int, term: int) -> None:
         if (name, node_id) not in self._parting:
             self._parting.add((name, node_id))
-            self._ground.doors.tasks.spawn(self._part(name, node_id, term), name=f"resign {name}")
+            self._context.runtime.tasks.spawn(self._part(name, node_id, term), name=f"resign {name}")
 
     async def _part(self, name: str, node_id: int, term: int) -> None:
         """Tell the owner before, for as long as it is there: the log has fenced it, and it can let go."""
         try:
             while (node := self._peers.streaming.get(node_id)) is not None and self.owners.get(name) != node_id:
                 try:
-                    await self._peers.while_there(self._ground.doors.tasks, node_id, node.resign(name, term))
+                    await self._peers.while_there(self._context.runtime.tasks, node_id, node.resign(name, term))
                     return
                 except ElanusError as error:
-                    self._ground.events.info("channel.resign_failed", pchannel=name, error=error.message)
+                    self._context.events.info("channel.resign_failed", pchannel=name, error=error.message)
                     if error.action not in (Action.RETRY, Action.UNKNOWN):
                         return
-                await self._ground.doors.clock.sleep(PART_S)
+                await self._context.runtime.clock.sleep(PART_S)
         finally:
             self._parting.discard((name, node_id))

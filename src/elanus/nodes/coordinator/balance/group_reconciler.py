@@ -15,26 +15,26 @@ from elanus.meta.store import Compare
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.coordinator.balance.group_assignment import group_nodes
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
 
 class GroupKeeper:
     """See the module's head."""
 
-    def __init__(self, ground: Surroundings, catalog: Catalog, peers: Peers, guard: Compare) -> None:
+    def __init__(self, context: CoordinatorContext, catalog: Catalog, peers: Peers, guard: Compare) -> None:
         self.group_of: dict[int, str] = {}
         """By id of a query node that is here to stay."""
-        self._ground = ground
+        self._context = context
         self._catalog = catalog
         self._peers = peers
         self._guard = guard
-        self._writing = Loop(ground.doors, "resource groups", self._write, Pace(), ground.events)
+        self._writing = Loop(context.runtime, "resource groups", self._write, Pace(), context.events)
         self._leave: Callable[[], None] | None = None
 
     async def learn(self) -> None:
         """Go on from where the lead before was."""
-        written = await fetch(self._ground.meta, GroupedNodes, GROUPED_NODES)
+        written = await fetch(self._context.meta, GroupedNodes, GROUPED_NODES)
         if written is not None:
             self.group_of = {node_id: name for name, ids in written.record.node_ids.items() for node_id in ids}
         self.decide()
@@ -71,6 +71,6 @@ class GroupKeeper:
     async def _write(self) -> None:
         names = sorted(set(self.group_of.values()) - {DEFAULT_RESOURCE_GROUP})
         record = GroupedNodes(node_ids={name: self.nodes_of(name) for name in names})
-        written = await fetch(self._ground.meta, GroupedNodes, GROUPED_NODES)
+        written = await fetch(self._context.meta, GroupedNodes, GROUPED_NODES)
         if record != (GroupedNodes() if written is None else written.record):
-            await run(self._ground.meta, create_or_replace(written, record), (self._guard,))
+            await run(self._context.meta, create_or_replace(written, record), (self._guard,))

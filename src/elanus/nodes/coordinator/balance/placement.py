@@ -47,7 +47,7 @@ from elanus.nodes.coordinator.balance.segment_balancer import (
     plan_replicas,
     replicas_by_holders,
 )
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.protocols.contracts import (
     Query,
@@ -121,16 +121,22 @@ class Placement:
     """See the module's head."""
 
     def __init__(
-        self, ground: Surroundings, catalog: Catalog, owners: Owners, peers: Peers, node_groups: GroupKeeper, term: int
+        self,
+        context: CoordinatorContext,
+        catalog: Catalog,
+        owners: Owners,
+        peers: Peers,
+        node_groups: GroupKeeper,
+        term: int,
     ) -> None:
-        self._tasks = ground.doors.tasks
-        self._events = ground.events
+        self._tasks = context.runtime.tasks
+        self._events = context.events
         self._catalog = catalog
         self._owners = owners
         self._peers = peers
         self._node_groups = node_groups
         self.term = term
-        self._manifests = ground.manifests
+        self._manifests = context.manifests
         self.shards: dict[str, ShardState] = {}
         self.held: dict[int, dict[int, LoadedSegment]] = {}
         self._replicas: dict[int, Replicas] = {}

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final
 
 from elanus.base.errors import OutcomeUnknownError, UnavailableError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.nodes.protocols.contracts import Streaming
 
@@ -25,13 +25,13 @@ class Reach:
 
     def __init__(
         self,
-        doors: Doors,
+        runtime: Runtime,
         nodes: Mapping[int, Streaming],
         ping: Callable[[int, Streaming], Coroutine[Any, Any, None]],
         changed: Callable[[], None],
     ) -> None:
         self.lost: frozenset[int] = frozenset()
-        self._doors = doors
+        self._runtime = runtime
         self._nodes = nodes
         self._ping = ping
         self._changed = changed
@@ -43,13 +43,13 @@ class Reach:
 
     def start(self) -> None:
         """Ask from now on."""
-        Loop(self._doors, "reach of streaming nodes", self._ask_all, Pace(PROBE_S)).start(at_once=True)
+        Loop(self._runtime, "reach of streaming nodes", self._ask_all, Pace(PROBE_S)).start(at_once=True)
 
     async def _ask_all(self) -> None:
-        now_s = self._doors.clock.monotonic_s()
+        now_s = self._runtime.clock.monotonic_s()
         self._answered_s = {node_id: self._answered_s.get(node_id, now_s) for node_id in self._nodes}
         await asyncio.gather(*(self._ask(node_id, node) for node_id, node in list(self._nodes.items())))
-        now_s = self._doors.clock.monotonic_s()
+        now_s = self._runtime.clock.monotonic_s()
         lost = frozenset(one for one, answered_s in self._answered_s.items() if now_s - answered_s >= UNREACHED_S)
         if lost != self.lost:
             self.lost = lost
@@ -57,7 +57,7 @@ class Reach:
 
     async def _ask(self, node_id: int, node: Streaming) -> None:
         try:
-            await self._doors.tasks.timeout(PROBE_S, self._ping(node_id, node))
+            await self._runtime.tasks.timeout(PROBE_S, self._ping(node_id, node))
         except (UnavailableError, OutcomeUnknownError, TimeoutError):
             return
-        self._answered_s[node_id] = self._doors.clock.monotonic_s()
+        self._answered_s[node_id] = self._runtime.clock.monotonic_s()

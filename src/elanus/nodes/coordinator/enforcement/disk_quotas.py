@@ -14,7 +14,7 @@ from typing import Final
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.records import Collection, CollectionState
 from elanus.nodes.coordinator.balance.placement import Placement
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.quotas.rates import QuotaLevel
 from elanus.quotas.storage import StorageQuotas, StoredSize, is_full, quotas_of
@@ -29,18 +29,18 @@ class DiskQuotas:
 
     def __init__(
         self,
-        ground: Surroundings,
+        context: CoordinatorContext,
         catalog: Catalog,
         placement: Placement,
         quotas: StorageQuotas,
         invalidate: Callable[[int], Awaitable[None]],
     ) -> None:
-        self._clock = ground.doors.clock
+        self._clock = context.runtime.clock
         self._catalog = catalog
         self._placement = placement
         self._quotas = quotas
         self._invalidate = invalidate
-        self._loop = Loop(ground.doors, "disk quotas", self._look, Pace(), ground.events)
+        self._loop = Loop(context.runtime, "disk quotas", self._look, Pace(), context.events)
         self._changed: set[int] = set()
         self._stored: dict[int, tuple[int, Counter[int]]] = {}
         """By collection: its database, and bytes by partition."""

@@ -14,7 +14,7 @@ from typing import Final
 
 from elanus.access.policy import Policy
 from elanus.base.errors import PASSING, ElanusError
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.cluster.membership import Peers
 from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, ProxyCache
 
@@ -35,8 +35,8 @@ class _Holder:
 class PolicyHolders:
     """See the module's head. One for each lead."""
 
-    def __init__(self, doors: Doors, peers: Peers, lasts_s: float = UNHEARD_S_MAX + CLOCKS_APART_S) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, peers: Peers, lasts_s: float = UNHEARD_S_MAX + CLOCKS_APART_S) -> None:
+        self._runtime = runtime
         self._peers = peers
         self._lasts_s = lasts_s
         self._began_s = self._now_s()
@@ -68,11 +68,11 @@ class PolicyHolders:
             return
         behind = [(one, self._end_s(one)) for one in self._holders.values()]
         while self._is_young() or any(holder.version < version and self._now_s() <= end_s for holder, end_s in behind):
-            await self._doors.clock.sleep(LOOK_S)
+            await self._runtime.clock.sleep(LOOK_S)
 
     async def _push(self, node_id: int, proxy: ProxyCache, policy: Policy) -> None:
         try:
-            await self._doors.tasks.timeout(PUSH_S_MAX, proxy.take_policy(policy))
+            await self._runtime.tasks.timeout(PUSH_S_MAX, proxy.take_policy(policy))
         except TimeoutError:
             return
         except ElanusError as error:
@@ -92,4 +92,4 @@ class PolicyHolders:
         return has_successors and self._now_s() <= self._began_s + self._lasts_s
 
     def _now_s(self) -> float:
-        return self._doors.clock.monotonic_s()
+        return self._runtime.clock.monotonic_s()

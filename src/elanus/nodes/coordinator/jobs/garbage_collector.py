@@ -61,7 +61,7 @@ from elanus.meta.store import Compare
 from elanus.model.channel import pchannel_of
 from elanus.model.segment import Manifest
 from elanus.nodes.coordinator.balance.placement import Placement
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
@@ -116,19 +116,19 @@ class Stock:
 class Collector:
     """See the module's head."""
 
-    def __init__(self, ground: Surroundings, guard: Compare, open_term: Callable[[str], int]) -> None:
+    def __init__(self, context: CoordinatorContext, guard: Compare, open_term: Callable[[str], int]) -> None:
         """`open_term`: the term under which a channel is open now, 0 while it is not."""
-        self._doors = ground.doors
-        self._meta = ground.meta
-        self._objects = ground.objects
+        self._runtime = context.runtime
+        self._meta = context.meta
+        self._objects = context.objects
         self._guard = guard
-        self._manifests = ground.manifests
+        self._manifests = context.manifests
         self._known: dict[str, set[str]] = {}
         self._seen_version: dict[str, int] = {}
         self._newest: dict[str, tuple[str, set[str]]] = {}
         """The newest manifest seen of each shard, and what it names."""
-        self._events = ground.events
-        self._lead = ground.right.number
+        self._events = context.events
+        self._lead = context.right.number
         self._open_term = open_term
         self._due: set[str] = set()
         self._given_up: dict[str, None] = {}
@@ -266,7 +266,7 @@ class Collector:
         key, named = self._newest.get(pointer.vchannel, ("", set[str]()))
         if key == pointer.previous.key:
             return named
-        data = await read_verified(self._doors, self._objects, pointer.previous)
+        data = await read_verified(self._runtime, self._objects, pointer.previous)
         return files_of(decode(Manifest, data, pointer.previous.key)) | {pointer.previous.key}
 
     async def _remove_collection(self, collection: Collection) -> None:

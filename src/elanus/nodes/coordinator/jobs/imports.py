@@ -45,7 +45,7 @@ from elanus.model.index import IndexDefinition
 from elanus.model.segment import OpenImport, SegmentEntry
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs import import_edits
 from elanus.nodes.coordinator.jobs.compaction_policy import plan_builds
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
@@ -73,16 +73,16 @@ class Imports:
 
     def __init__(
         self,
-        ground: Surroundings,
+        context: CoordinatorContext,
         catalog: Catalog,
         placement: Placement,
         ids: IdAllocator,
         workers: Workers,
         limits: BackgroundLimits,
     ) -> None:
-        self._ground = ground
-        self._doors = ground.doors
-        self._manifests = ground.manifests
+        self._context = context
+        self._runtime = context.runtime
+        self._manifests = context.manifests
         self._catalog = catalog
         self._placement = placement
         self._guard = elected(placement.term)
@@ -97,7 +97,7 @@ class Imports:
 
     async def start(self) -> None:
         """Go on with what predecessors have begun."""
-        for stored in await fetch_all(self._ground.meta, ImportJob, IMPORTS):
+        for stored in await fetch_all(self._context.meta, ImportJob, IMPORTS):
             self._jobs[stored.record.job_id] = stored
             if not stored.record.state.is_over:
                 self._spawn(stored.record.job_id)
@@ -137,10 +137,10 @@ class Imports:
             event.set()
 
     async def _forget_old(self) -> None:
-        before_ms = self._doors.clock.now_ms() - KEPT_MS
+        before_ms = self._runtime.clock.now_ms() - KEPT_MS
         old = [one for one in self._jobs.values() if one.record.state.is_over and one.record.ended_ms < before_ms]
         for stored in old:
-            await run(self._ground.meta, remove(stored), (self._guard,))
+            await run(self._context.meta, remove(stored), (self._guard,))
             del self._jobs[stored.record.job_id]
 
     # --- what is asked ----------------------------------------------------------------------------------------------
@@ -181,14 +181,14 @@ class Imports:
 
     # --- carrying a job ---------------------------------------------------------------------------------------------
     def _spawn(self, job_id: int) -> None:
-        self._doors.tasks.spawn(self._carry(job_id), name=f"import {job_id}")
+        self._runtime.tasks.spawn(self._carry(job_id), name=f"import {job_id}")
 
     async def _carry(self, job_id: int) -> None:
         """To its end, however often a step takes."""
         reason, is_outdated = "", False
         while not self._jobs[job_id].record.state.is_over:
             try:
-                with contained(self._doors.tasks, f"import {job_id}"):
+                with contained(self._runtime.tasks, f"import {job_id}"):
                     if is_outdated:
                         await self._refresh(job_id)
                         is_outdated = False
@@ -200,13 +200,13 @@ class Imports:
                 if not reason and not _passes(error):
                     reason = error.message[:REASON_LENGTH_MAX]
                     continue
-                self._ground.events.info("import.step_failed", job=job_id, error=error.message)
+                self._context.events.info("import.step_failed", job=job_id, error=error.message)
                 is_outdated = True
-                await self._doors.clock.sleep(RETRY_S)
+                await self._runtime.clock.sleep(RETRY_S)
         self._tell_marked(job_id)
 
     async def _refresh(self, job_id: int) -> None:
-        stored = await fetch(self._ground.meta, ImportJob, import_key(job_id))
+        stored = await fetch(self._context.meta, ImportJob, import_key(job_id))
         if stored is not None:
             self._jobs[job_id] = stored
 
@@ -233,7 +233,7 @@ class Imports:
         if stored is None or stored.record.state is not CollectionState.CREATED:
             raise ImportFailedError(f"collection {job.collection} was dropped")
         timeout_s = timeout_s_of(job.options)
-        if timeout_s and self._doors.clock.now_ms() > job.created_ms + 1000 * timeout_s:
+        if timeout_s and self._runtime.clock.now_ms() > job.created_ms + 1000 * timeout_s:
             raise ImportFailedError(f"the job has taken longer than its timeout of {job.options['timeout']}")
         if not {one.partition_id for one in stored.record.partitions} & set(job.partition_ids):
             raise ImportFailedError("where the rows belong was dropped or emptied since")
@@ -326,7 +326,7 @@ class Imports:
         try:
             file = await self._workers.build(vchannel, estimated_s, definition, newest)
         except (IndexBuildError, TooLargeError) as error:
-            self._ground.events.warning("import.not_indexed", job=job.job_id, error=error.message)
+            self._context.events.warning("import.not_indexed", job=job.job_id, error=error.message)
             return
         if file is not None:
             await self._commit([import_edits.indexed(job.job_id, vchannel, entry.segment_id, file)])
@@ -349,12 +349,12 @@ class Imports:
     async def _wait_served(self, collection: Collection) -> None:
         versions = {one: await self._placement.shard(one) for one in collection.vchannels}
         wanted = {vchannel: state.pointer.version for vchannel, state in versions.items() if state is not None}
-        deadline_s = self._doors.clock.monotonic_s() + SERVED_S_MAX
-        while collection.collection_id in self._catalog.loads and self._doors.clock.monotonic_s() < deadline_s:
+        deadline_s = self._runtime.clock.monotonic_s() + SERVED_S_MAX
+        while collection.collection_id in self._catalog.loads and self._runtime.clock.monotonic_s() < deadline_s:
             states = {one: self._placement.shards.get(one) for one in wanted}
             if all(state is None or state.served_version >= wanted[one] for one, state in states.items()):
                 return
-            await self._doors.clock.sleep(LOOK_S)
+            await self._runtime.clock.sleep(LOOK_S)
 
     async def _give_up(self, job_id: int, reason: str) -> None:
         job = self._jobs[job_id].record
@@ -366,7 +366,7 @@ class Imports:
     async def _end(self, job: ImportJob, edits: list[ShardEdit], **changes: object) -> None:
         """The job is over, and so is what its manifests say of it."""
         stored = self._jobs[job.job_id]
-        over = msgspec.structs.replace(stored.record, ended_ms=self._doors.clock.now_ms(), **changes)
+        over = msgspec.structs.replace(stored.record, ended_ms=self._runtime.clock.now_ms(), **changes)
         await self._commit(edits, replace(stored, over))
         await self._refresh(job.job_id)
 

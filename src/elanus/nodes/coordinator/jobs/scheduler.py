@@ -43,7 +43,7 @@ from elanus.model.ttl import expire_before, expiry_of_rows, ttl_ms
 from elanus.model.types import CompactionStatus
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Placement
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.clustering_compaction import order_by, plan_pass
 from elanus.nodes.coordinator.jobs.compaction_policy import (
     INDEX_ROWS_MIN,
@@ -126,16 +126,16 @@ class Background:
 
     def __init__(
         self,
-        ground: Surroundings,
+        context: CoordinatorContext,
         catalog: Catalog,
         placement: Placement,
         ids: IdAllocator,
         workers: Workers,
         limits: BackgroundLimits,
     ) -> None:
-        self._doors = ground.doors
-        self._manifests = ground.manifests
-        self._events = ground.events
+        self._runtime = context.runtime
+        self._manifests = context.manifests
+        self._events = context.events
         self._catalog = catalog
         self._placement = placement
         self._ids = ids
@@ -148,7 +148,7 @@ class Background:
         """Of merges that nobody asked for; less once no data node had the memory for one, or for an index."""
         self._dirty: dict[int, float] = {}
         self._expiries: dict[int, float] = {}
-        self._loop = Loop(ground.doors, "background work", self._begin_looks, Pace(), ground.events)
+        self._loop = Loop(context.runtime, "background work", self._begin_looks, Pace(), context.events)
         self._compactions = Compactions(limits.segment_bytes_max)
         self._failures: dict[tuple[int, int], str] = {}
 
@@ -162,7 +162,7 @@ class Background:
 
     def mark(self, collection_id: int) -> None:
         """The collection has changed; look at it."""
-        self._dirty[collection_id] = self._doors.clock.monotonic_s()
+        self._dirty[collection_id] = self._runtime.clock.monotonic_s()
         self._loop.wake()
 
     # --- the loop ---------------------------------------------------------------------------------------------------
@@ -173,11 +173,11 @@ class Background:
             collection_id = min(idle, key=lambda one: self._dirty[one])
             marked_s = self._dirty.pop(collection_id)
             self._looking.add(collection_id)
-            self._doors.tasks.spawn(self._look(collection_id, marked_s), name="background look")
+            self._runtime.tasks.spawn(self._look(collection_id, marked_s), name="background look")
 
     async def _look(self, collection_id: int, marked_s: float) -> None:
         """Begin what the collection wants, and look again later where something waits."""
-        calm, again = self._doors.clock.monotonic_s() - marked_s >= CALM_S, False
+        calm, again = self._runtime.clock.monotonic_s() - marked_s >= CALM_S, False
         try:
             collection = self._existing(collection_id)
             if collection is None:
@@ -185,7 +185,7 @@ class Background:
                 return
             for vchannel in collection.vchannels:
                 try:
-                    with contained(self._doors.tasks, f"background look at {vchannel}"):
+                    with contained(self._runtime.tasks, f"background look at {vchannel}"):
                         again |= await self._look_at_shard(collection, vchannel, calm)
                 except ElanusError as error:
                     again |= self._failed(collection_id, vchannel, error)
@@ -208,12 +208,12 @@ class Background:
 
     def _mark_later(self, collection_id: int, marked_s: float, wait_s: float = RETRY_S) -> None:
         async def mark() -> None:
-            await self._doors.clock.sleep(wait_s)
+            await self._runtime.clock.sleep(wait_s)
             self._dirty.setdefault(collection_id, marked_s)
             self._loop.wake()
 
         if collection_id not in self._dirty:
-            self._doors.tasks.spawn(mark(), name="background retry")
+            self._runtime.tasks.spawn(mark(), name="background retry")
 
     async def _look_at_shard(self, collection: Collection, vchannel: str, calm: bool) -> bool:
         """Begin what a shard wants and can have now; whether to look again without a further change."""
@@ -284,7 +284,7 @@ class Background:
         return [one for one in young if one[0].partition_id in growing]
 
     def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
-        age_s = (self._doors.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
+        age_s = (self._runtime.clock.now_ms() - physical_ms(entry.timestamp_max)) / 1000
         lasts_s = build_s(entry, _field(collection, definition))
         return self._limits.compacts and may_await_its_like(entry, self._merged_bytes_max, age_s, lasts_s)
 
@@ -302,7 +302,7 @@ class Background:
     # --- time to live -----------------------------------------------------------------------------------------------
     def _purge_ms(self) -> int:
         """What was gone by then leaves the files: no pinned read may see it any more."""
-        return max(0, self._doors.clock.now_ms() - self._limits.retention_ms)
+        return max(0, self._runtime.clock.now_ms() - self._limits.retention_ms)
 
     def _await_expiry(self, collection: Collection, manifest: Manifest) -> None:
         """Look at the collection again when the next of its segments has outlived its time."""
@@ -316,13 +316,13 @@ class Background:
         if math.isinf(first_ms):
             return
         wait_s = max(1.0, (first_ms - self._purge_ms()) / 1000 + 1)
-        due_s = self._doors.clock.monotonic_s() + wait_s
+        due_s = self._runtime.clock.monotonic_s() + wait_s
         if due_s < self._expiries.get(collection.collection_id, float("inf")):
             self._expiries[collection.collection_id] = due_s
-            self._doors.tasks.spawn(self._mark_at(collection.collection_id, due_s), name="expiry")
+            self._runtime.tasks.spawn(self._mark_at(collection.collection_id, due_s), name="expiry")
 
     async def _mark_at(self, collection_id: int, due_s: float) -> None:
-        await self._doors.clock.sleep(max(0.0, due_s - self._doors.clock.monotonic_s()))
+        await self._runtime.clock.sleep(max(0.0, due_s - self._runtime.clock.monotonic_s()))
         if self._expiries.get(collection_id) == due_s:
             del self._expiries[collection_id]
             self.mark(collection_id)
@@ -332,7 +332,7 @@ class Background:
         async def take() -> None:
             again = False
             try:
-                with contained(self._doors.tasks, f"background task on {vchannel}"):
+                with contained(self._runtime.tasks, f"background task on {vchannel}"):
                     await steps
             except ElanusError as error:
                 again = self._failed(collection_id, vchannel, error)
@@ -343,14 +343,14 @@ class Background:
                 if not self._tasks[collection_id]:
                     del self._tasks[collection_id]
                 self._loop.wake()
-            now_s = self._doors.clock.monotonic_s()
+            now_s = self._runtime.clock.monotonic_s()
             if again:
                 self._mark_later(collection_id, now_s, task.retry_s)
             else:
                 self._dirty.setdefault(collection_id, now_s)
 
         self._tasks.setdefault(collection_id, []).append(task)
-        self._doors.tasks.spawn(take(), name="background task")
+        self._runtime.tasks.spawn(take(), name="background task")
 
     async def _newest(self, collection_id: int, vchannel: str) -> tuple[Collection, Manifest] | None:
         """What a task is begun with when a node has room for it, long after it was planned perhaps."""
@@ -556,7 +556,7 @@ class Background:
             cells = None
             if key is not None:
                 manifest, largest = state.manifest, self._limits.segment_bytes_max
-                order = await self._doors.compute.run_background(order_by, key, manifest, largest, compaction_id)
+                order = await self._runtime.compute.run_background(order_by, key, manifest, largest, compaction_id)
                 plans, cells = plan_pass(manifest, order, largest), order.cells
             elif asked.deletes_only:
                 plans = [(entry,) for entry in state.manifest.segments if unfolded(entry, state.manifest)]

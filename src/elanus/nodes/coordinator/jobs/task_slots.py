@@ -23,7 +23,7 @@ from elanus.meta.records import Collection
 from elanus.model.index import IndexDefinition
 from elanus.model.segment import FileRef, IndexFile, SegmentEntry
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.protocols.contracts import BuildTask, Data
 from elanus.nodes.task_cost import is_short
 from elanus.objects import paths
@@ -45,12 +45,12 @@ class _Lane:
 class Workers:
     """See the module's head."""
 
-    def __init__(self, ground: Surroundings, peers: Peers, given_up: Callable[[str, str], None]) -> None:
+    def __init__(self, context: CoordinatorContext, peers: Peers, given_up: Callable[[str, str], None]) -> None:
         """`given_up` hears the shard and token of an attempt whose files nobody will ever name."""
-        self._ground = ground
+        self._context = context
         self._given_up = given_up
-        self._doors = ground.doors
-        self._events = ground.events
+        self._runtime = context.runtime
+        self._events = context.events
         self._peers = peers
         self._lanes = {True: _Lane(), False: _Lane()}
         self._arrivals = 0
@@ -67,13 +67,13 @@ class Workers:
         no node, or every one that was tried has left. `others`: shards for which it also writes files."""
         lane = self._lanes[is_short(estimated_s)]
         self._arrivals += 1
-        turn = (self._doors.clock.monotonic_s() + estimated_s, self._arrivals)
+        turn = (self._runtime.clock.monotonic_s() + estimated_s, self._arrivals)
         for _ in range(ATTEMPTS_MAX):
             node_id = await self._take(lane, turn)
-            token = self._ground.token()
+            token = self._context.token()
             try:
                 call = begin(self._peers.data[node_id], token)
-                return await self._peers.while_there(self._doors.tasks, node_id, call)
+                return await self._peers.while_there(self._runtime.tasks, node_id, call)
             except (UnavailableError, ReplyLostError) as error:
                 self._give_up_attempt((vchannel, *others), token)
                 self._events.warning("task.node_failed", node=node_id, error=error.message)
@@ -83,7 +83,7 @@ class Workers:
             finally:
                 lane.running[node_id] -= 1
                 self._freed.set()
-            await self._doors.clock.sleep(RETRY_S)
+            await self._runtime.clock.sleep(RETRY_S)
         raise UnavailableError("every data node that was given the task has left")
 
     async def build(

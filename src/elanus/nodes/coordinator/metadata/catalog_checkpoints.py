@@ -19,7 +19,7 @@ from elanus.meta.catalog import create_or_replace, fetch, run, write_snapshot
 from elanus.meta.records import LAST_DEFINITION, SAVED_DEFINITION, LastDefinition, SavedDefinition
 from elanus.meta.store import Compare
 from elanus.nodes.coordinator.allocators import IdAllocator
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.objects import paths
 
 KEPT: Final = 4
@@ -33,12 +33,12 @@ FIRST_S_MAX: Final = 20.0
 class CatalogSnapshots:
     """See the module's head."""
 
-    def __init__(self, ground: Surroundings, ids: IdAllocator, guard: Compare) -> None:
-        self._ground = ground
+    def __init__(self, context: CoordinatorContext, ids: IdAllocator, guard: Compare) -> None:
+        self._context = context
         self._ids = ids
         self._guard = guard
         self._are_there = asyncio.Event()
-        self._loop = Loop(ground.doors, "catalog snapshots", self._write_and_rest, Pace(), ground.events)
+        self._loop = Loop(context.runtime, "catalog snapshots", self._write_and_rest, Pace(), context.events)
 
     def mark(self) -> None:
         """A definition has changed."""
@@ -52,15 +52,15 @@ class CatalogSnapshots:
         """Return when there is a snapshot. UnavailableError when none can be written."""
         if self._are_there.is_set():
             return
-        if await fetch(self._ground.meta, SavedDefinition, SAVED_DEFINITION) is None:
+        if await fetch(self._context.meta, SavedDefinition, SAVED_DEFINITION) is None:
             try:
-                await self._ground.doors.tasks.timeout(FIRST_S_MAX, self._are_there.wait())
+                await self._context.runtime.tasks.timeout(FIRST_S_MAX, self._are_there.wait())
             except TimeoutError:
                 raise UnavailableError("the object store takes no snapshot of the catalog") from None
         self._are_there.set()
 
     async def _write_and_rest(self) -> None:
-        clock = self._ground.doors.clock
+        clock = self._context.runtime.clock
         begun_s = clock.monotonic_s()
         try:
             await self._write()
@@ -70,14 +70,14 @@ class CatalogSnapshots:
         await clock.sleep(max(PAUSE_S, PAUSE_SHARE * (clock.monotonic_s() - begun_s)))
 
     async def _write(self) -> None:
-        ground = self._ground
+        context = self._context
         number = (await self._ids.allocate(1)).first
-        last = await fetch(ground.meta, LastDefinition, LAST_DEFINITION)
-        await write_snapshot(ground.doors, ground.meta, ground.objects, number)
-        old = await fetch(ground.meta, SavedDefinition, SAVED_DEFINITION)
+        last = await fetch(context.meta, LastDefinition, LAST_DEFINITION)
+        await write_snapshot(context.runtime, context.meta, context.objects, number)
+        old = await fetch(context.meta, SavedDefinition, SAVED_DEFINITION)
         new = SavedDefinition(number=0 if last is None else last.record.number)
         if old is None or old.record != new:
-            await run(ground.meta, create_or_replace(old, new), (self._guard,))
+            await run(context.meta, create_or_replace(old, new), (self._guard,))
         self._are_there.set()
-        for key in sorted(await ground.objects.list(paths.CATALOG_PREFIX))[:-KEPT]:
-            await ground.objects.delete(key)
+        for key in sorted(await context.objects.list(paths.CATALOG_PREFIX))[:-KEPT]:
+            await context.objects.delete(key)

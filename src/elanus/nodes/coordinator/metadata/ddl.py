@@ -68,7 +68,7 @@ from elanus.model.segment import Manifest
 from elanus.model.wal_records import ChangeKind, ShardChange
 from elanus.nodes.coordinator.backup.file_pins import ended
 from elanus.nodes.coordinator.balance.placement import Owners
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.ddl_intents import (
     AlterSchema,
@@ -99,21 +99,21 @@ class ShardDdl:
 
     def __init__(
         self,
-        ground: Surroundings,
+        context: CoordinatorContext,
         catalog: Catalog,
         guard: Compare,
         owners: Owners,
         definitions: DefinitionLog,
         term: int,
     ) -> None:
-        self._ground = ground
-        self._meta = ground.meta
+        self._context = context
+        self._meta = context.meta
         self._catalog = catalog
         self._guard = guard
         self._owners = owners
         self._definitions = definitions
         self._term = term
-        self._manifests = ground.manifests
+        self._manifests = context.manifests
         self._is_in_doubt = False
         self._aside: dict[int, str] = {}
         """Collections with an intent that cannot be carried to its end, and why."""
@@ -150,7 +150,7 @@ class ShardDdl:
         """Begin nothing more and give the lead up: nobody here knows what the catalog is."""
         self._is_in_doubt = True
         with suppress(UnavailableError):  # The lead has ended already.
-            self._ground.doors.tasks.spawn(_give_up(), name="give up the lead")
+            self._context.runtime.tasks.spawn(_give_up(), name="give up the lead")
 
     async def finish_all(self) -> None:
         """Carry on whatever predecessors left, in order."""
@@ -169,14 +169,14 @@ class ShardDdl:
             try:
                 if not is_first:
                     await self._catalog.refresh_collection(intent.collection_id)
-                with contained(self._ground.doors.tasks, f"{intent.kind} {intent.intent_id}"):
+                with contained(self._context.runtime.tasks, f"{intent.kind} {intent.intent_id}"):
                     return await self.finish(intent)
             except ElanusError as error:
                 if error.action not in PASSING:
                     raise
-                self._ground.events.warning("ddl.step_failed", intent=intent.kind, error=error.message)
+                self._context.events.warning("ddl.step_failed", intent=intent.kind, error=error.message)
             is_first = False
-            await self._ground.doors.clock.sleep(RETRY_S)
+            await self._context.runtime.clock.sleep(RETRY_S)
 
     async def finish(self, intent: Intent) -> None:
         """Do all steps of an intent that are still to do."""
@@ -208,9 +208,9 @@ class ShardDdl:
     # --- what cannot be carried -------------------------------------------------------------------------------------
     async def _do_without(self, intent: Intent, reason: str) -> None:
         """Take an intent back, or set it aside."""
-        events, fields = self._ground.events, {"intent": intent.kind, "collection": intent.collection_id}
+        events, fields = self._context.events, {"intent": intent.kind, "collection": intent.collection_id}
         try:
-            with contained(self._ground.doors.tasks, f"taking back {intent.kind} {intent.intent_id}"):
+            with contained(self._context.runtime.tasks, f"taking back {intent.kind} {intent.intent_id}"):
                 await self._catalog.refresh_collection(intent.collection_id)
                 if await self._take_back(intent):
                     events.error("ddl.taken_back", **fields, error=reason)
@@ -319,8 +319,8 @@ class ShardDdl:
 
     async def _restore(self, intent: Intent, body: RestoreCollections) -> None:
         """Make what is not there yet, one collection after the other."""
-        ground = self._ground
-        data = await read_verified(ground.doors, ground.objects, body.file)
+        context = self._context
+        data = await read_verified(context.runtime, context.objects, body.file)
         moment = decode_moment(data, body.file.key)
         for database in moment.databases:
             if await fetch(self._meta, Database, database.key) is None:
@@ -329,7 +329,7 @@ class ShardDdl:
             await self._restore_collection(intent, one, moment.timestamp)
         stored = await fetch(self._meta, RestoreRecord, restore_key(body.restore_id))
         if stored is not None:
-            done = ended(stored.record, RestoreState.DONE, ground.doors.clock.now_ms())
+            done = ended(stored.record, RestoreState.DONE, context.runtime.clock.now_ms())
             await self._commit(intent, replace(stored, done))
 
     async def _restore_collection(self, intent: Intent, one: CollectionMoment, timestamp: int) -> None:

@@ -23,7 +23,7 @@ from elanus.model.channel import control_channel, pchannel_of
 from elanus.model.wal_records import Definition
 from elanus.nodes.coordinator.allocators import IdAllocator
 from elanus.nodes.coordinator.balance.placement import Owners
-from elanus.nodes.coordinator.context import Surroundings
+from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapshots
 from elanus.nodes.protocols.transport import NotOfferedError
 
@@ -37,14 +37,14 @@ class DefinitionLog:
 
     def __init__(
         self,
-        ground: Surroundings,
+        context: CoordinatorContext,
         ids: IdAllocator,
         snapshots: CatalogSnapshots,
         owners: Owners,
         first_channel: str,
         term: int,
     ) -> None:
-        self._ground = ground
+        self._context = context
         self._ids = ids
         self._snapshots = snapshots
         self._owners = owners
@@ -64,7 +64,7 @@ class DefinitionLog:
         removed = tuple(key for key in gone if key.startswith((*DEFINED, INTENTS)))
         if not defined and not removed:
             return transaction
-        last = await fetch(self._ground.meta, LastDefinition, LAST_DEFINITION)
+        last = await fetch(self._context.meta, LastDefinition, LAST_DEFINITION)
         definition = Definition(
             vchannel=control_channel(pchannel_of(vchannel) if vchannel else self._first_channel),
             number=await self.next_number(),
@@ -80,11 +80,11 @@ class DefinitionLog:
             await self._append(definition)
         except NotOfferedError as error:
             # The owner is of an older release: until it is replaced, the metadata store and the next snapshot have it.
-            self._ground.events.info("definition.not_logged", error=error.message)
+            self._context.events.info("definition.not_logged", error=error.message)
         return marked
 
     async def _append(self, definition: Definition) -> None:
-        clock = self._ground.doors.clock
+        clock = self._context.runtime.clock
         end_s = clock.monotonic_s() + LOGGED_S_MAX
         while True:
             try:

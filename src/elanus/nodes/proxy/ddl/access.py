@@ -12,7 +12,7 @@ from elanus.access.grants import ChangeGroup, CreateGroup
 from elanus.access.passwords import check_password, check_user_name, hashed, matches
 from elanus.access.policy import Policy, User
 from elanus.access.restore import PolicyChange, RestorePolicy
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import BadParameterError
 from elanus.model.requests import NewUserRequest, PasswordRequest
 from elanus.nodes.protocols.contracts import Coordinator
@@ -26,7 +26,7 @@ class AccessCalls:
     """What a proxy offers of them. `_passwords`: held while one is hashed or checked here, so that many changes of
     passwords wait for one another, and a login waits for one of them at most."""
 
-    _doors: Doors
+    _runtime: Runtime
     _coordinator: Coordinator
     _passwords: asyncio.Lock
 
@@ -50,7 +50,7 @@ class AccessCalls:
     async def create_user(self, request: NewUserRequest) -> None:
         check_user_name(request.user)
         check_password(request.password)
-        now_ms = self._doors.clock.now_ms()
+        now_ms = self._runtime.clock.now_ms()
         user = User(
             name=request.user,
             password_hash=await self._hashed(request.password),
@@ -63,7 +63,7 @@ class AccessCalls:
     async def update_user(self, request: PasswordRequest) -> None:
         if request.description and not request.password and not request.old_password:
             described = DescribeUser(
-                user=request.user, description=request.description, modified_ms=self._doors.clock.now_ms()
+                user=request.user, description=request.description, modified_ms=self._runtime.clock.now_ms()
             )
             await self._coordinator.change_policy(described)
             return
@@ -76,18 +76,18 @@ class AccessCalls:
             user=request.user,
             old_hash=old_hash,
             password_hash=await self._hashed(request.password),
-            modified_ms=self._doors.clock.now_ms(),
+            modified_ms=self._runtime.clock.now_ms(),
             description=request.description,
         )
         await self._coordinator.change_policy(change)
 
     async def _hashed(self, password: str) -> str:
-        salt = bytes.fromhex(self._doors.random.token() + self._doors.random.token())
+        salt = bytes.fromhex(self._runtime.random.token() + self._runtime.random.token())
         return await self._aside(hashed, password, salt)
 
     async def _aside(self, function: Callable[[str, V], T], password: str, known: V) -> T:
         async with self._passwords:
-            return await self._doors.compute.run_aside(function, password, known)
+            return await self._runtime.compute.run_aside(function, password, known)
 
 
 def check_role_name(name: str) -> None:

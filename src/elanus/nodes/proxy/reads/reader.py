@@ -13,7 +13,7 @@ import numpy as np
 
 from elanus.base.chunked_numpy import distinct
 from elanus.base.limits import QUERY_COUNT_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_weighed
 from elanus.functions.chains import Stage
 from elanus.functions.rankers import MAX
@@ -58,9 +58,9 @@ from elanus.search.ranking.fusion import GroupOrder
 class Reader:
     """Searches and queries through the shards' delegators."""
 
-    def __init__(self, doors: Doors, routes: Routes) -> None:
-        self._doors = doors
-        self.compute = doors.compute
+    def __init__(self, runtime: Runtime, routes: Routes) -> None:
+        self._runtime = runtime
+        self.compute = runtime.compute
         self._routes = routes
         self._shards = Shards(routes)
 
@@ -137,7 +137,7 @@ class Reader:
             at_timestamp=fresh.at_timestamp,
             vector=vector,
             expire_before=self._expire_before(entry),
-            expiry=entry.expiry(self._doors.clock.now_ms()),
+            expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
         named = [field_id for chain in (on_segments, on_nodes) if chain for field_id in chain.field_ids.values()]
         return with_fields(entry, read, named)
@@ -150,7 +150,7 @@ class Reader:
         return await function.queries(request.queries.tolist(), request.params)
 
     def _boosting(self, entry: CollectionEntry, plan: SearchPlan, score: FunctionScore) -> Boosting | None:
-        boosting = boosting_of(score, entry.schema, self._doors.random.below(1 << 62))
+        boosting = boosting_of(score, entry.schema, self._runtime.random.below(1 << 62))
         if boosting is None:
             return None
         if plan.grouping is not None or plan.iterator is not None:
@@ -170,7 +170,7 @@ class Reader:
         assert request.ids is not None
         field = asked_field(entry, plan)
         read = settled(
-            entry, read_of_ids(entry, request.ids, field, plan, fresh), begun_ms or self._doors.clock.now_ms()
+            entry, read_of_ids(entry, request.ids, field, plan, fresh), begun_ms or self._runtime.clock.now_ms()
         )
         parts = await self.query_shards(_owners(entry, request.ids), read)
         return with_vectors(request, field, merge_parts(parts, read))
@@ -222,7 +222,7 @@ class Reader:
         return filled(read, hits, answers)
 
     def _expire_before(self, entry: CollectionEntry) -> int:
-        return entry.expire_before(self._doors.clock.now_ms()) if entry.ttl_ms else 0
+        return entry.expire_before(self._runtime.clock.now_ms()) if entry.ttl_ms else 0
 
     async def _query(self, entry: CollectionEntry, request: QueryRequest) -> QueryReply:
         plan = query_plan(entry, request)
@@ -253,7 +253,7 @@ class Reader:
             output_field_ids=plan.read_ids,
             ignore_growing=plan.ignore_growing,
             expire_before=self._expire_before(entry),
-            expiry=entry.expiry(self._doors.clock.now_ms()),
+            expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
         owners = _owners(entry, listed_keys(entry, bound, exact=False))
         parts = await self.query_shards(owners, read, one_moment=plan.is_iterator)

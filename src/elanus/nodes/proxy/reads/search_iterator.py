@@ -22,7 +22,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.limits import MIB, TOP_K_MAX
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.expr.filters import template_key
 from elanus.functions.score_parameters import check_search_count, ranker_of
 from elanus.index.contract import Floats
@@ -103,8 +103,8 @@ def _size(stretch: Stretch) -> int:
 class PageReader:
     """Answers searches that ask for a page."""
 
-    def __init__(self, doors: Doors, reader: Reader, routes: Routes) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, reader: Reader, routes: Routes) -> None:
+        self._runtime = runtime
         self._reader = reader
         self._routes = routes
         self._stretches = Stretches()
@@ -125,7 +125,7 @@ class PageReader:
             check_search_count(ranker, 1)
             check_model(entry, ranker)
         begin, name = plan.iterator.place, plan.iterator.token or self._new_name()
-        begun_ms = begun_at(name) or physical_ms(fresh.at_timestamp) or self._doors.clock.now_ms()
+        begun_ms = begun_at(name) or physical_ms(fresh.at_timestamp) or self._runtime.clock.now_ms()
         if request.ids is not None:
             request, places = await self._reader.with_stored_vectors(entry, request, plan, fresh, begun_ms)
             if not len(places):
@@ -144,7 +144,7 @@ class PageReader:
         return self._reply(entry, plan, hits, name, end if len(found.scores) else begin)
 
     def _new_name(self) -> str:
-        return f"{self._doors.random.token()}-{self._doors.clock.now_ms():x}"
+        return f"{self._runtime.random.token()}-{self._runtime.clock.now_ms():x}"
 
     async def _places(
         self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int

@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.runtime.interfaces import Doors
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_weighed
 from elanus.expr.binding.bound_tree import is_exact
 from elanus.model.columns import Batch, Column, concatenate
@@ -38,8 +38,8 @@ DELETE_KEYS_MAX: Final = 65_536
 class Writer:
     """Inserts and deletes; `upsert.Upserter` does the third."""
 
-    def __init__(self, doors: Doors, routes: Routes, ids: IdSource, reader: Reader) -> None:
-        self._doors = doors
+    def __init__(self, runtime: Runtime, routes: Routes, ids: IdSource, reader: Reader) -> None:
+        self._runtime = runtime
         self._routes = routes
         self._ids = ids
         self._reader = reader
@@ -51,13 +51,13 @@ class Writer:
     async def _insert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
         partition_id = partition_to_write(entry, request.partition)
-        columns = await run_weighed(self._doors.compute, checking_us(request), _whole_columns, entry, request)
+        columns = await run_weighed(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
         primary = entry.primary
         if primary.field_id not in columns:
             columns[primary.field_id] = await self._ids.draw_keys(primary, request.row_count)
         keys = columns[primary.field_id]
         batch = await entry.functions.completed(Batch(request.row_count, columns))
-        writes = await run_weighed(self._doors.compute, BYTE_US * batch.nbytes, _routed, entry, batch, partition_id)
+        writes = await run_weighed(self._runtime.compute, BYTE_US * batch.nbytes, _routed, entry, batch, partition_id)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
@@ -69,7 +69,7 @@ class Writer:
         if not request.filter.strip():
             raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
         bound = await weighed_filter(
-            self._doors.compute, entry, request.filter, request.templates, entry.timezone, "delete"
+            self._runtime.compute, entry, request.filter, request.templates, entry.timezone, "delete"
         )
         if is_always_true(bound):
             raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
@@ -82,7 +82,7 @@ class Writer:
         keys = listed if listed is not None else await self._matching_keys(entry, request, scope)
         if not len(keys):
             return MutationReply(keys=None)
-        writes = await run_weighed(self._doors.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
+        writes = await run_weighed(self._runtime.compute, HIT_US * len(keys), delete_records, entry, keys, scope)
         replies = await self._routes.write_all(request, entry, writes)
         return MutationReply(keys=None, delete_count=len(keys), timestamp=newest(replies))
 
@@ -101,8 +101,8 @@ class Writer:
             templates=request.templates,
             timezone=entry.timezone,
             casts=entry.casts,
-            expire_before=entry.expire_before(self._doors.clock.now_ms()),
-            expiry=entry.expiry(self._doors.clock.now_ms()),
+            expire_before=entry.expire_before(self._runtime.clock.now_ms()),
+            expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
         parts = await self._reader.query_shards(entry.shards, read)
         return found_keys(parts)

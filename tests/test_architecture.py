@@ -23,7 +23,7 @@ ORDER = (
     *("http", "base", "model", "access", "quotas", "text", "expr", "rows", "index", "objects", "meta", "wal"),
     *("segment", "functions", "search"),
     *("nodes.protocols", "nodes", "link", "wire", "exchange"),
-    *("app", "testing"),
+    *("app", "testing", "legacy"),
 )
 ROLES = ("proxy", "coordinator", "streaming", "query", "data")
 

@@ -1,1 +1,1 @@
-"""How much clients may ask for: limits as values, and the decision whether one more call fits under them. No I/O."""
+"""Rate limits and disk quotas as values, and the decision whether a request fits within them. No I/O."""

@@ -1,8 +1,8 @@
-"""A token bucket for everything that has a limit.
+"""A token bucket rate limiter.
 
-A call that is let through may take more than there is, so that an insert larger than a second's worth passes at all;
-those after it wait until that is made up for. In any T seconds a limit lets through at most what it allows in
-T + `BURST_S` seconds, and one call.
+An admitted request may overdraw its bucket, so that an insert larger than one second's allowance can pass at all; later
+requests are refused until the debt is repaid. In any T seconds a limit admits at most its allowance for T + `BURST_S`
+seconds, plus one request.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ class Bucket(msgspec.Struct, frozen=True):
     at_s: float
 
     def ahead_at(self, now_s: float, rate: float) -> float:
-        """What is still ahead of its time."""
         return max(self.ahead - rate * (now_s - self.at_s), 0.0)
 
 

@@ -1,1 +1,1 @@
-"""Segments: growing rows in memory, sealed rows in files, the deletes that hide them, and the reader both offer."""
+"""Growing segments in memory, sealed segments in files, deletes, and the reader interface that both offer."""

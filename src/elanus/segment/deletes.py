@@ -1,9 +1,9 @@
-"""Deletes as columns, and the one rule by which they hide rows.
+"""Deletes in columnar form, and the MVCC rule by which they hide rows.
 
-A row is hidden at T iff some delete has an equal key, a scope (one partition, or all: 0) that covers the row, and
-row.timestamp < delete.timestamp <= T. Segments keep, per row, `deleted_at`: the smallest timestamp of a delete that
-applies (TIMESTAMP_MAX: none). Since that number only ever falls from 'never' to a timestamp above every read that
-started before, writing it in place is safe beside readers pinned at an earlier T.
+A row is hidden at T iff some delete has an equal key, a scope (one partition, or 0 for all) that covers the row, and
+row.timestamp < delete.timestamp <= T. For each row, a segment stores `deleted_at`: the smallest timestamp of a delete
+that applies, or TIMESTAMP_MAX if none does. That value only drops from TIMESTAMP_MAX to a timestamp above every read
+already in flight, so updating it in place is safe for concurrent readers at an earlier T.
 """
 
 from __future__ import annotations
@@ -42,16 +42,18 @@ class Deletes:
 
 
 def never(row_count: int) -> Timestamps:
-    """`deleted_at` of rows that nothing has deleted."""
+    """Return a `deleted_at` array in which no row is deleted."""
     return np.full(row_count, TIMESTAMP_MAX, np.uint64)
 
 
 def hide(
     deletes: Deletes, found: tuple[Rows, Rows], timestamps: Timestamps, deleted_at: Timestamps, partitions: Rows | int
 ) -> int:
-    """Lower `deleted_at` of the rows that `found` = (delete index, row) pairs name and the rule hides.
+    """Lower `deleted_at` for the (delete index, row) pairs in `found` that satisfy the rule.
 
-    `partitions` is each row's partition, or the one partition of all rows. Returns how many pairs took effect."""
+    `partitions` is each row's partition, or the single partition of all rows. Return the number of pairs that took
+    effect.
+    """
     delete_rows, rows = found
     if len(rows) == 0:
         return 0
@@ -64,7 +66,7 @@ def hide(
 
 
 def concatenate_deletes(parts: Sequence[Deletes]) -> Deletes:
-    """Several runs of deletes, one after another; at least one."""
+    """Concatenate one or more batches of deletes."""
     return Deletes(
         concatenate([part.keys for part in parts]),
         np.concatenate([part.timestamps for part in parts]),
@@ -73,7 +75,7 @@ def concatenate_deletes(parts: Sequence[Deletes]) -> Deletes:
 
 
 def encode_deletes(deletes: Deletes) -> pa.Buffer:
-    """The content of a delete file: Parquet with columns `key`, `timestamp` and `partition_id` (0: all)."""
+    """Encode a delete file: Parquet with the columns `key`, `timestamp` and `partition_id` (0: all)."""
     table = pa.table(
         {
             "key": to_arrow(deletes.keys),
@@ -87,7 +89,7 @@ def encode_deletes(deletes: Deletes) -> pa.Buffer:
 
 
 def decode_deletes(data: bytes | memoryview, name: str) -> Deletes:
-    """The inverse of `encode_deletes`."""
+    """Decode a delete file. Raises CorruptedError if it is malformed."""
     try:
         return _decoded(data)
     except pa.ArrowInvalid as error:
@@ -96,7 +98,7 @@ def decode_deletes(data: bytes | memoryview, name: str) -> Deletes:
 
 @once_if_small
 def _decoded(data: bytes | memoryview) -> Deletes:
-    # Not `read_table`, which looks for a data set of many files first: 7 ms.
+    # Avoid `read_table`, which spends 7 ms on dataset discovery.
     table = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data))).read(use_threads=False)
     timestamps: Any = from_arrow(table.column("timestamp")).values
     partition_ids: Any = from_arrow(table.column("partition_id")).values
@@ -104,42 +106,42 @@ def _decoded(data: bytes | memoryview) -> Deletes:
 
 
 class DeleteLog:
-    """The deletes of one shard since some position, by position, for those that fold them in later."""
+    """Buffer of a shard's recent deletes by log position, for segments that apply them later."""
 
     def __init__(self) -> None:
         self._positions: list[Position] = []
         self._parts: list[Deletes] = []
         self.count = 0
-        """Deletes held."""
+        """Number of buffered deletes."""
 
     def add(self, position: Position, deletes: Deletes) -> None:
-        """Note a delete record; positions rise."""
+        """Append a delete record. Positions must increase."""
         self._positions.append(position)
         self._parts.append(deletes)
         self.count += len(deletes)
 
     @property
     def last(self) -> Position | None:
-        """Position of the newest delete held."""
+        """Position of the newest buffered delete."""
         return self._positions[-1] if self._positions else None
 
     def between(self, after: Position, through: Position) -> Deletes | None:
-        """All with after < position <= through; None when there are none."""
+        """Return the deletes with after < position <= through, or None if there are none."""
         parts = self.parts_between(after, through)
         return concatenate_deletes(parts) if parts else None
 
     def parts_between(self, after: Position, through: Position) -> list[Deletes]:
-        """The same, record by record: to join many takes long."""
+        """Return the same deletes as `between`, record by record, without the cost of concatenation."""
         return self._parts[bisect_right(self._positions, after) : bisect_right(self._positions, through)]
 
     def drop_through(self, position: Position) -> None:
-        """Forget those at or below `position`."""
+        """Discard the deletes at or below `position`."""
         count = bisect_right(self._positions, position)
         del self._positions[:count], self._parts[:count]
         self.count = sum(len(part) for part in self._parts)
 
     def touches_since(self, keys: Values, timestamp: int) -> bool:
-        """Whether a delete above `timestamp` names one of `keys`."""
+        """Return whether any of `keys` was deleted after `timestamp`."""
         for part in self._parts:
             recent = part.timestamps > np.uint64(timestamp)
             if not recent.any():

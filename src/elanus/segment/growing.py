@@ -1,7 +1,7 @@
-"""Growing segments: rows that are durable in the log and not yet in files.
+"""Growing segments: rows that are durable in the WAL but not yet flushed.
 
-Owned by one streaming node and changed by one task only. Buffers grow by doubling and are never overwritten below
-the row count, so a `GrowingReader` taken at n rows stays true while rows n, n+1, ... are added beside it.
+One streaming node owns a growing segment and only one task modifies it. Buffers grow by doubling and are never
+overwritten below the row count, so a `GrowingReader` taken at n rows stays valid while more rows are appended.
 """
 
 from __future__ import annotations
@@ -33,20 +33,22 @@ from elanus.segment.vector_columns import searchable
 PREFIX_MASKS_MAX: Final = 64
 PREFIX_MASK_BYTES_MAX: Final = 16 * MIB
 COMPARED_MAX: Final = 8
-"""So many partitions are compared one by one; a set of more is searched."""
+"""Up to this many partition ids are compared one by one; larger sets use `np.isin`."""
 _ROWS_MIN: Final = 1024
 RESERVED_FROM_BYTES: Final = MIB
 RESERVED_BYTES: Final = 160 * MIB
-"""An array that outgrows the first of these sizes gets the second, which holds a segment of the usual size. The system
-gives memory only where something is written, and to copy the rows into one array after another would cost more than to
-take them in, and hold the event loop for tens of milliseconds."""
+"""An array that outgrows `RESERVED_FROM_BYTES` jumps to this size, which holds a typical segment.
+
+The OS commits pages only when they are written. Repeated doubling would cost more than ingesting the rows, and would
+block the event loop for tens of milliseconds.
+"""
 TAKEN_BYTE_US: Final = 0.002
-"""Copying a byte into memory that the system has yet to give."""
+"""Cost of copying one byte into memory that is not yet committed, including page faults."""
 _NO_ROWS: Final = np.zeros(0, np.bool_)
 
 
 class _Staged(NamedTuple):
-    """Values written behind the first `row_count` of `data`."""
+    """Values already copied into `data` after its first `row_count` rows."""
 
     values: npt.NDArray[Any]
     row_count: int
@@ -54,7 +56,7 @@ class _Staged(NamedTuple):
 
 
 class _Array:
-    """A NumPy array that grows at the end; views taken earlier stay valid."""
+    """An append-only NumPy array. Earlier views stay valid."""
 
     def __init__(self, like: npt.NDArray[Any]) -> None:
         self._data = np.empty((_ROWS_MIN, *like.shape[1:]), like.dtype)
@@ -62,8 +64,10 @@ class _Array:
         self._staged: _Staged | None = None
 
     def stage(self, values: npt.NDArray[Any]) -> None:
-        """Copy the values in behind the last row, where no reader looks yet; `extend` with the same array then only
-        raises the row count. On any thread; only for arrays whose values never change."""
+        """Copy values past the last row, where readers do not look, so that `extend` only raises the row count.
+
+        May run on any thread. `values` must be immutable, and the same object must be passed to `extend`.
+        """
         count, data = self._count, self._data
         end = count + len(values)
         if end > len(data):
@@ -87,7 +91,7 @@ class _Array:
 
 
 def _with_room(data: npt.NDArray[Any], count: int, end: int) -> npt.NDArray[Any]:
-    """The first `count` rows in a larger array, which has room for `end` and more."""
+    """Copy the first `count` rows into a larger array with capacity for at least `end` rows."""
     reserved = RESERVED_BYTES * len(data) // data.nbytes if data.nbytes >= RESERVED_FROM_BYTES else 0
     grown = np.empty((max(end, 2 * len(data), reserved), *data.shape[1:]), data.dtype)
     grown[:count] = data[:count]
@@ -95,7 +99,7 @@ def _with_room(data: npt.NDArray[Any], count: int, end: int) -> npt.NDArray[Any]
 
 
 class _ArrowChunks:
-    """An Arrow column that grows by chunks; joined when read, and kept joined until the next append."""
+    """An append-only Arrow column. A read concatenates the chunks and caches the result."""
 
     def __init__(self, like: pa.Array) -> None:
         self._chunks: list[pa.Array] = [like[:0]]
@@ -110,7 +114,7 @@ class _ArrowChunks:
 
 
 class _GrowingColumn:
-    """Values and, from the first null on, validity of one field."""
+    """The values of one field, with a validity mask once the first null arrives."""
 
     def __init__(self, like: Column) -> None:
         self._values: _Array | _ArrowChunks
@@ -148,7 +152,7 @@ class GrowingSegment:
         self.deleted_count = 0
         self._columns: dict[int, _GrowingColumn] = {}
         self._fields: dict[int, FieldSchema] = {}
-        """Of all columns, also of fields that were dropped since: a read under way may still need them."""
+        """The field of every column, including dropped fields that a read in flight may still need."""
         self._timestamps = _Array(np.empty(0, np.uint64))
         self._deleted_at = _Array(np.empty(0, np.uint64))
         self._partitions = _Array(np.empty(0, np.int64))
@@ -161,8 +165,11 @@ class GrowingSegment:
         self.interim = InterimHeads()
 
     def stage(self, batch: Batch) -> None:
-        """Copy a batch in ahead of its `append`, which is then short. On any thread, while nothing else is appended.
-        Readers see no change, and if the `append` never comes the copy does no harm."""
+        """Copy a batch in ahead of its `append`, so that the append is fast.
+
+        May run on any thread while nothing else is appended. Readers see no change, and the copy is harmless if the
+        `append` never comes.
+        """
         for field_id, growing in list(self._columns.items()):
             column = batch.columns.get(field_id)
             if column is not None:
@@ -191,7 +198,7 @@ class GrowingSegment:
         self.last_position = position
 
     def part(self, segment_id: int, start: int, stop: int) -> GrowingSegment:
-        """Rows [start, stop) with their deletes as a segment of its own; whoever asks sets its positions."""
+        """Return rows [start, stop) and their deletes as a new segment. The caller sets its positions."""
         part = GrowingSegment(segment_id, self.schema)
         part.first_position, part.last_position = self.first_position, self.last_position
         if stop == start:
@@ -210,7 +217,7 @@ class GrowingSegment:
         return part
 
     def extend_schema(self, schema: CollectionSchema) -> None:
-        """Go over to a newer schema: rows that are here hold the default or null in its further fields."""
+        """Switch to a newer schema. Existing rows get the default or null in added fields."""
         known = {field.field_id for field in self.schema.fields}
         self.schema = schema
         count = self.row_count
@@ -229,7 +236,7 @@ class GrowingSegment:
             self._add_squares(field, column)
 
     def _add_squares(self, field: FieldSchema, column: Column) -> None:
-        """What searches need of a dense vector beside its column."""
+        """Append the squared norms that searches of a dense field need."""
         values = np.asarray(column.values)
         staged = self._staged_squares.pop(field.field_id, None)
         squares = staged[1] if staged is not None and staged[0] is values else squared_norms(as_float32(values))
@@ -247,11 +254,11 @@ class GrowingSegment:
         )
 
     def column(self, field_id: int, row_count: int) -> Column:
-        """The first `row_count` rows of a field."""
+        """Return the first `row_count` rows of a field."""
         return self._columns[field_id].view(row_count)
 
     def vectors(self, field_id: int, row_count: int) -> Vectors | ScoredVectors:
-        """The first rows of a vector field as searches take them; kept until rows are added."""
+        """Return the first rows of a vector field in searchable form, cached until rows are added."""
         known = self._searchable.get(field_id)
         if known is not None and len(known) == row_count:
             return known
@@ -264,33 +271,33 @@ class GrowingSegment:
         return found
 
     def timestamps(self, row_count: int) -> Timestamps:
-        """Record timestamps of the first rows."""
+        """Return the record timestamps of the first rows."""
         return self._timestamps.view(row_count)
 
     def deleted_at(self, row_count: int) -> Timestamps:
-        """Delete timestamps of the first rows; TIMESTAMP_MAX where alive."""
+        """Return the delete timestamps of the first rows; TIMESTAMP_MAX for live rows."""
         return self._deleted_at.view(row_count)
 
     def partition_ids(self, row_count: int) -> Rows:
-        """Partitions of the first rows."""
+        """Return the partition ids of the first rows."""
         return self._partitions.view(row_count)
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
-        """All pairs (index in `keys`, row) with equal keys, hidden rows included."""
+        """Return all pairs (index in `keys`, row) with equal keys, including deleted rows."""
         return self._keys.find(keys)
 
     def row_counts(self) -> dict[int, int]:
-        """Rows by partition, hidden rows included."""
+        """Return the row count of each partition, including deleted rows."""
         ids, counts = np.unique(self._partitions.view(self.row_count), return_counts=True)
         return dict(zip(ids.tolist(), counts.tolist(), strict=True))
 
     def reader(self) -> GrowingReader:
-        """The segment as it is now."""
+        """Return a reader over the current rows."""
         return GrowingReader(self, self.row_count)
 
 
 def _among(ids: Rows, wanted: Collection[int]) -> Mask:
-    """Which of the ids are among the wanted; most reads name few."""
+    """Return the mask of `ids` that are in `wanted`, which is usually small."""
     if len(wanted) > COMPARED_MAX:
         return np.isin(ids, np.fromiter(wanted, np.int64, len(wanted)))
     found = np.zeros(len(ids), np.bool_)
@@ -300,10 +307,10 @@ def _among(ids: Rows, wanted: Collection[int]) -> Mask:
 
 
 class PrefixMasks:
-    """By filter, the mask of the first rows of a growing segment; made longer when more rows are asked about.
+    """LRU cache of filter masks over a prefix of a growing segment. A mask is extended as the segment grows.
 
-    A row's values never change, so the mask of a prefix stays true; deletes and visibility are no part of it. Bounded
-    in entries and bytes, oldest use out first. Not for several threads.
+    Rows are immutable, so the mask of a prefix stays valid; it does not reflect deletes or visibility. The cache is
+    bounded in entries and bytes. Not thread-safe.
     """
 
     def __init__(self) -> None:
@@ -311,7 +318,10 @@ class PrefixMasks:
         self._bytes = 0
 
     def of(self, key: str, row_count: int, evaluated: Callable[[int], Mask]) -> Mask:
-        """The mask of the first `row_count` rows; `evaluated` is asked about those from a row on."""
+        """Return the mask of the first `row_count` rows.
+
+        `evaluated(start)` computes it for the rows from `start` on.
+        """
         known = self._masks.pop(key, _NO_ROWS)
         self._bytes -= known.nbytes
         if len(known) < row_count:
@@ -323,18 +333,20 @@ class PrefixMasks:
         return known[:row_count]
 
     def row_count(self, key: str) -> int:
-        """How many rows the mask kept for this filter covers."""
+        """Return the number of rows that the cached mask of this filter covers."""
         return len(self._masks.get(key, _NO_ROWS))
 
     def extend(self, key: str, start: int, mask: Mask) -> None:
-        """Take in the mask of the rows from `start` on, unless what is kept has changed since it ended there."""
+        """Append the mask of the rows from `start` on, provided that the cached mask still ends there."""
         if self.row_count(key) == start:
             self.of(key, start + len(mask), lambda _: mask)
 
 
 class GrowingReader:
-    """A growing segment at one row count; also an `expr.texts.GrowingSource`. On other threads than the segment's own
-    only columns that were `held` may be read."""
+    """A view of a growing segment at a fixed row count; also a `text_match.GrowingSource`.
+
+    Other threads may read only the columns that were passed to `held`.
+    """
 
     first_row = 0
 
@@ -344,7 +356,7 @@ class GrowingReader:
         self._held: dict[int, Column] = {}
 
     def held(self, field_ids: Iterable[int]) -> GrowingReader:
-        """The same reader with these columns at hand, so that any thread may read them."""
+        """Materialize these columns so that any thread may read them. Return `self`."""
         for field_id in field_ids:
             self._held[field_id] = self.column(field_id)
         return self
@@ -355,7 +367,6 @@ class GrowingReader:
 
     @property
     def segment(self) -> GrowingSegment:
-        """The segment behind this reader."""
         return self._segment
 
     @property
@@ -378,12 +389,12 @@ class GrowingReader:
         return self.column(field_id).nbytes / max(self._row_count, 1)
 
     def whole_column(self, field_id: int) -> Column:
-        """The same: no row stands before the first."""
+        """Return the same as `column`, since this reader starts at row 0."""
         return self.column(field_id)
 
     @property
     def texts(self) -> ShredCache:
-        """What is kept of the texts of all rows."""
+        """The segment's cache of analyzed text."""
         return self._segment.texts
 
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:

@@ -1,9 +1,9 @@
-"""Which vector fields of a segment have an interim index, and over how many of its first rows.
+"""Tracks which vector fields of a segment have an interim index, and how many rows it covers.
 
-The index covers the segment's first rows, its head (`index.interim`): those that a growing segment had when it was
-built, or all of a sealed one, which has it until its own index is there. It is built while rows are added and searched,
-since the rows of a head never change, and then put in place by one assignment. A read that began when the segment had
-fewer rows than the head does without it. All this changes on the event loop only.
+An interim index covers a prefix of the segment, called its head (`index.scan.interim`). For a growing segment these are
+the rows that existed at build time. For a sealed segment it is all rows, until the real index is ready. The rows of a
+head are immutable, so it is built concurrently with appends and searches and then published by one assignment. A read
+that started with fewer rows than the head covers does not use it. All state here changes only on the event loop.
 """
 
 from __future__ import annotations
@@ -27,8 +27,10 @@ def built_head(
     params: Mapping[str, object],
     before: CoarseCodes | PostingsIndex | None = None,
 ) -> CoarseCodes | PostingsIndex | None:
-    """The head over these rows; None where searches would not gain by one. `params` are those of such searches,
-    `before` is the head over the first rows, where there is one."""
+    """Build the head over these rows. Return None if it would not speed up searches.
+
+    `params` are the parameters of those searches. `before` is the previous head, if any.
+    """
     if isinstance(vectors, SparseVectors):
         return build_postings(vectors, metric, params)
     if isinstance(vectors, Vectors):
@@ -44,7 +46,7 @@ class InterimHeads:
         self._busy: set[int] = set()
 
     def index(self, field_id: int, vectors: Vectors | ScoredVectors) -> VectorIndex | None:
-        """The index of these first rows of the field, where there is one."""
+        """Return the interim index for this prefix of the field, if there is one."""
         head = self._heads.get(field_id)
         if head is None or head.row_count > len(vectors):
             return None
@@ -53,31 +55,32 @@ class InterimHeads:
         return InterimIndex(head, vectors) if isinstance(vectors, Vectors) else None
 
     def head(self, field_id: int) -> CoarseCodes | PostingsIndex | None:
-        """The one there is, for the next to build upon."""
+        """Return the current head, which the next build can extend."""
         return self._heads.get(field_id)
 
     def has(self, field_id: int) -> bool:
-        """Whether there is one."""
         return field_id in self._heads
 
     def is_settled(self, field_id: int) -> bool:
-        """Whether there is one, or is none because codes do not pay."""
+        """Return whether the field has a head, or needs no new build (one is running, or it would not pay off)."""
         return field_id in self._heads or field_id in self._busy
 
     def forget(self, field_id: int) -> None:
-        """The field has an index of its own."""
+        """Drop the head once the field has a real index."""
         self._heads.pop(field_id, None)
 
     def begin(self, field_id: int, vectors: Vectors | ScoredVectors, metric: Metric) -> bool:
-        """Whether a head over these rows should be built now. The caller must build it and call `end`; until then,
-        other callers get False. After an error, `give_up`."""
+        """Return whether the caller should build a head over these rows now.
+
+        If so, the caller must finish with `end`, or with `give_up` after an error. Until then, other callers get False.
+        """
         wanted = self.wants(field_id, vectors, metric)
         if wanted:
             self._busy.add(field_id)
         return wanted
 
     def wants(self, field_id: int, vectors: Vectors | ScoredVectors, metric: Metric) -> bool:
-        """What `begin` would say, for those who build none."""
+        """Return what `begin` would return, without starting a build."""
         head = self._heads.get(field_id)
         if field_id in self._busy:
             return False
@@ -88,11 +91,14 @@ class InterimHeads:
         return False
 
     def give_up(self, field_id: int) -> None:
-        """The build that was begun has failed; another one may be begun."""
+        """Record that the build failed, so that another may start."""
         self._busy.discard(field_id)
 
     def end(self, field_id: int, head: CoarseCodes | PostingsIndex | None) -> None:
-        """Put the head that was built in place. None: codes do not pay for this field, and no other build is begun."""
+        """Publish the built head.
+
+        None means that a head does not pay off for this field, and disables further builds.
+        """
         if head is None:
             self._busy.add(field_id)
         else:

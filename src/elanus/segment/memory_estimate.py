@@ -1,7 +1,7 @@
-"""How much memory a sealed segment takes once it is loaded and searched, told from its manifest entry alone.
+"""Estimate the memory of a loaded sealed segment from its manifest entry alone.
 
-Counted is what searches touch: scalar columns, decoded; vector columns and indexes, mapped. Mapped pages can be given
-back and read anew, but a node that needs more of them than it has memory reads its disk for every query.
+The estimate covers what searches touch: decoded scalar columns, and mapped vector columns and indexes. The OS can evict
+mapped pages, but a node whose working set exceeds its memory reads from disk for every query.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from elanus.index.registry import answers_alone, is_readable, resident_bytes
 from elanus.model.segment import SegmentEntry
 
 DECODED_RATIO: Final = 2
-"""Of scalars in entries that do not say how large theirs are: memory for each byte of the file."""
+"""Assumed ratio of decoded size to file size for entries that do not record `scalar_bytes`."""
 
 
 def footprint(entry: SegmentEntry) -> int:
-    """Bytes of memory that a node needs to serve this segment."""
+    """Return the bytes of memory that a node needs to serve this segment."""
     scalars = entry.scalar_bytes or DECODED_RATIO * entry.scalars.size_bytes
     readable = [one for one in entry.indexes if is_readable(one)]
     indexes = sum(resident_bytes(one.resolved_type, one.file.size_bytes, one.params) for one in readable)

@@ -1,5 +1,7 @@
-"""Memory for what reads have decoded: scalar columns and paths of JSON documents. It can be decoded again, so that
-there is a limit for all segments together, and the longest unused goes first."""
+"""LRU accounting for decoded scalar columns and JSON paths.
+
+Decoded data can be rebuilt from the files, so all segments share one memory limit.
+"""
 
 from __future__ import annotations
 
@@ -8,29 +10,29 @@ from typing import Protocol
 
 
 class Decoder(Protocol):
-    """A segment that keeps what it has decoded."""
+    """A segment that caches decoded data."""
 
     @property
     def decoded_bytes(self) -> int:
-        """What that takes now."""
+        """Current size of the decoded data."""
         ...
 
     def forget_decoded(self) -> None:
-        """Free it. Whoever uses some of it goes on."""
+        """Drop the decoded data. Readers that hold a reference are unaffected."""
         ...
 
 
 class DecodedMemory:
-    """See the module's head. `bytes_max` 0: no limit."""
+    """Evicts the decoded data of the least recently read segments above `bytes_max` (0: no limit)."""
 
     def __init__(self, bytes_max: int = 0) -> None:
         self.total_bytes = 0
         self._bytes_max = bytes_max
         self._held: OrderedDict[Decoder, int] = OrderedDict()
-        """Longest unused first."""
+        """Decoded bytes by segment, least recently used first."""
 
     def note(self, used: Decoder) -> None:
-        """The segment was read."""
+        """Record a read of the segment, then evict until the total is within the limit."""
         held = used.decoded_bytes
         self.total_bytes += held - self._held.pop(used, 0)
         self._held[used] = held
@@ -40,5 +42,5 @@ class DecodedMemory:
             oldest.forget_decoded()
 
     def forget(self, gone: Decoder) -> None:
-        """The segment is released."""
+        """Stop tracking a released segment."""
         self.total_bytes -= self._held.pop(gone, 0)

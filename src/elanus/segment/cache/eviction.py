@@ -1,10 +1,10 @@
-"""Which file leaves a full disk. A plain function, so that its rules can be tried without files.
+"""Eviction policy of the segment file cache, as a pure function that can be tested without files.
 
-1. What nobody has asked for in a long time goes first, the longest unused before all.
-2. Otherwise the collection that has most gives something up, so that a large one never pushes out the small ones.
-3. Of its files, one that is asked for much less than the file that came last; where there is none, the last comer
-   itself. A search passes all segments of a collection, one after the other: if they do not all fit, and the longest
-   unused one went, each would be gone when its turn comes again. So most stay, and the rest take turns in one place.
+1. Files idle for longer than `IDLE_S` go first, least recently used first.
+2. Otherwise the collection with the most cached bytes loses a file, so a large collection never pushes out small ones.
+3. Within that collection, evict a file that is used much less often than the newest file, or else the newest file
+   itself. A search scans all segments of a collection in turn. If they do not all fit, LRU would evict each one just
+   before its next use. With this rule most files stay resident and the rest share one slot.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ from typing import Final, Protocol, TypeVar
 
 IDLE_S: Final = 600.0
 HALF_LIFE_S: Final = 600.0
-"""After this time a use counts half."""
+"""Half-life of a file's use count."""
 COLDER_TIMES: Final = 4.0
-"""So many times more often the last comer is used than a file that makes way for it. Files that are always used
-together differ by less, whenever they are compared."""
+"""A file is evicted in place of the newest one only if the newest is used this many times more often.
+
+Files that are always used together differ by a smaller factor at any time.
+"""
 
 
 class Usage:
-    """How often something is used, recent uses before old ones. Remembered of what is away, too."""
+    """Exponentially decaying use count of a file. It survives eviction."""
 
     __slots__ = ("_count", "last_s")
 
@@ -32,17 +34,17 @@ class Usage:
         self.last_s = now_s
 
     def note(self, now_s: float, uses: int = 1) -> None:
-        """It is used now; 0: only brought, for what may come."""
+        """Record `uses` at `now_s`. A prefetch passes 0."""
         self._count = self.count(now_s) + uses
         self.last_s = now_s
 
     def count(self, now_s: float) -> float:
-        """Uses, older ones counted in part."""
+        """Return the decayed use count at `now_s`."""
         return self._count * math.exp2((self.last_s - now_s) / HALF_LIFE_S)
 
 
 class Tenant(Protocol):
-    """A file that takes room."""
+    """A file that occupies cache space."""
 
     @property
     def collection_id(self) -> int: ...
@@ -56,7 +58,7 @@ T = TypeVar("T", bound=Tenant)
 
 
 def next_to_leave(tenants: Sequence[T], may_leave: Callable[[T], bool], now_s: float) -> T | None:
-    """See the module's head. `tenants` stand in the order in which they came; None where nobody may leave."""
+    """Return the file to evict, or None if no file is evictable. `tenants` must be in insertion order."""
     free = [one for one in tenants if may_leave(one)]
     if not free:
         return None

@@ -1,19 +1,19 @@
-"""The files of loaded segments: which are near, that is mapped, and which are away in the object store.
+"""Cache of memory-mapped segment files. On a miss, the file is fetched from the object store and the read is retried.
 
-Theory. Search is written as if everything were near. Where it meets a file that is away, `NearFile.get` raises
-`AwayError`; `ShelvedFiles.read`, which stands around all work on one segment, brings the file and has the work done
-again. That is safe because what is read never changes, and it costs nothing where all is near.
+Search code assumes that every file is resident. If one is not, `NearFile.get` raises `AwayError`. `ShelvedFiles.read`,
+which wraps every read of a segment, then fetches the file and reruns the read. This is safe because the files are
+immutable, and costs nothing when all files are resident.
 
-Where objects are files of this machine nothing ever leaves, and what is open closes with its segment. Where there are
-copies of limited size (`objects.lending`), files leave to make room for others, whole, as `eviction` chooses. Rules:
+With a local object store nothing is evicted, and files close with their segment. With a size-limited disk cache
+(`objects.cache_pins`), whole files are evicted as `eviction` chooses. The rules:
 
-1. A file that leaves is away at once for whoever asks, but its copy goes, and its room is free, only when all work has
-   ended that was under way then and may view it.
-2. Work that waits, for room or for a file to come, has let go of its segment. So whatever is under way ends.
-3. All files that one piece of work has missed so far come together, and none of them leaves before it ends. Each round
-   adds a file, so there is a last one, however many others want room.
-4. Room is made for one at a time, in the order in which they asked.
-5. What one segment needs at once may be more than the limit. It is brought once nothing else is near.
+1. An evicted file is a miss for new reads at once. Its copy is removed and its space freed only when all reads that
+   were in flight at that time, and may still view it, have ended.
+2. A read that waits for space or for a download holds no view of its segment. So every read in flight finishes.
+3. All files that a read has missed so far are fetched together and pinned until the attempt ends. Each retry adds a
+   file, so the retries end however many other reads compete for space.
+4. Requests for space are served one at a time, in FIFO order.
+5. The files that one read needs may exceed the limit. They are fetched once no other file is resident.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 WISHES_MIN: Final = 2.0
-"""A file that is done without comes when it was asked for so often lately."""
+"""An optional file is fetched once its decayed use count reaches this value."""
 
 Opener = Callable[[memoryview], Awaitable[T]]
 
 
 class AwayError(ElanusError):
-    """What was asked for is in a file that is away. Ends in `ShelvedFiles.read`."""
+    """Cache miss: the requested file is not resident. `ShelvedFiles.read` handles it."""
 
     code = 2
     action = Action.RETRY
@@ -54,7 +54,7 @@ class AwayError(ElanusError):
 
 
 class _Work:
-    """One go at some work on a segment; `held` are the files that may not leave before it ends."""
+    """One attempt to read a segment. The files in `held` are pinned until it ends."""
 
     __slots__ = ("held",)
 
@@ -63,7 +63,7 @@ class _Work:
 
 
 class NearFile(Generic[T]):
-    """A file of a segment by what it was opened as. `get` may be called on any thread; all else is the file_cache's."""
+    """Cache entry for one opened segment file. `get` is thread-safe; only the `FileCache` uses the rest."""
 
     __slots__ = (
         *("coming", "files", "holder_count", "is_lent", "is_used", "miss_count"),
@@ -78,19 +78,19 @@ class NearFile(Generic[T]):
         self.usage = Usage(0.0)
         self.is_used = False
         self.is_lent = False
-        """Whether the lender is to hear when the file leaves."""
+        """Whether the file is pinned in the disk cache and must be unpinned on eviction."""
         self.miss_count = 0
-        """How often work had to wait for the file."""
+        """Number of times that a read had to wait for the file."""
         self.holder_count = 0
         self.coming: asyncio.Future[None] | None = None
         self.value: T | None = None
 
     def ask(self) -> None:
-        """Count a use of the file by somebody who does without it while it is away."""
+        """Count a use by a reader that can proceed without the file if it is not resident."""
         self.is_used = True
 
     def get(self) -> T:
-        """What the file was opened as; AwayError."""
+        """Return the opened file. Raises AwayError if it is not resident."""
         value = self.value
         if value is None:
             raise AwayError(self)
@@ -99,22 +99,21 @@ class NearFile(Generic[T]):
 
     @property
     def may_leave(self) -> bool:
-        """Whether it may be away another time."""
+        """Whether the file can be evicted."""
         return self.files.file_cache.is_limited and not self.stays
 
     @property
     def collection_id(self) -> int:
-        """Whose file it is."""
         return self.files.collection_id
 
     @property
     def size_bytes(self) -> int:
-        """Room that it takes where it is near."""
+        """Cache space that the file occupies while it is resident."""
         return self.ref.size_bytes
 
 
 class ShelvedFiles:
-    """The files of one segment, and the work on it that is under way."""
+    """The cached files of one segment, and its reads in flight."""
 
     def __init__(self, file_cache: FileCache, collection_id: int) -> None:
         self.collection_id = collection_id
@@ -122,32 +121,37 @@ class ShelvedFiles:
         self.dropped: list[NearFile[Any]] = []
         self.works: set[_Work] = set()
         self.leaving: dict[NearFile[Any], set[_Work]] = {}
-        """By file that is away but still has its room, who may view it."""
+        """For each evicted file that still occupies space, the reads that may view it."""
         self.file_cache = file_cache
 
     def add(self, ref: FileRef, open: Opener[T], *, stays: bool = False) -> NearFile[T]:
-        """One more file, away until it is asked for. `open` makes of its bytes what readers want. `stays`: that does
-        not view the bytes, and is kept until the file is dropped."""
+        """Register a file, to be fetched on first use. `open` turns its bytes into the value that readers get.
+
+        Pass `stays` if that value does not view the bytes; it is then retained until the file is dropped.
+        """
         file = NearFile(self, ref, open, stays=stays)
         self.all.append(file)
         return file
 
     def drop(self, files: Iterable[NearFile[Any]]) -> None:
-        """The segment has these files no longer. They leave when no work is under way, which may still read them."""
+        """Remove files from the segment. They are evicted once no read is in flight."""
         gone = tuple(files)
         self.all = [file for file in self.all if file not in gone]
         self.dropped += gone
         self.file_cache.tidy(self)
 
     def dismiss(self, ref: FileRef) -> None:
-        """The file that is near for work that is done may leave at once."""
+        """Evict a file that is no longer needed, unless it is pinned."""
         for file in self.all:
             if file.ref == ref:
                 self.file_cache.send_away(file)
 
     async def read(self, work: Callable[[], Awaitable[R]]) -> R:
-        """What `work` answers, which may read any file of the segment, and is done again when one was away, or rows of
-        one. It must not wait for another `read`. CorruptedError; ObjectNotFoundError; StorageError."""
+        """Return the result of `work`, rerunning it after each miss of a file or of remote rows.
+
+        `work` may read any file of the segment, but must not await another `read`. Raises CorruptedError,
+        ObjectNotFoundError or StorageError if a fetch fails.
+        """
         missed: tuple[NearFile[Any], ...] = ()
         pieces: list[Sequence[VectorPiece]] = []
         while True:
@@ -160,51 +164,51 @@ class ShelvedFiles:
                 traceback.clear_frames(away.__traceback__)
             except AwayError as away:
                 missed = (*(file for file in missed if file is not away.file), away.file)
-                traceback.clear_frames(away.__traceback__)  # which may view files that are to leave
+                traceback.clear_frames(away.__traceback__)  # the frames may view evicted files
             finally:
                 self.file_cache.end(self, going)
             if far is not None:
                 pieces.append(await far[0].fetch(far[1]))
 
     async def warm(self, files: Sequence[NearFile[Any]]) -> None:
-        """Bring those of the files for which there is room without any other leaving. Errors as of `read`."""
+        """Prefetch the files that fit without evicting others. Raises the same errors as `read`."""
         self.file_cache.end(self, await self.file_cache.bring(self, files, only_if_free=True))
 
 
 class FileCache:
-    """See the module's head. For one process; used on its event loop."""
+    """The segment file cache of one process. Use it only on the event loop."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore) -> None:
         self.near_bytes = 0
-        """Of all files that have room."""
+        """Total size of the files that occupy cache space."""
         self._runtime = runtime
         self._objects = objects
         self._lender = objects if isinstance(objects, Lender) else None
         self._near: dict[NearFile[Any], None] = {}
-        """Those that have room, in the order in which they came: near, coming or leaving."""
+        """Files that occupy cache space (resident, being fetched or being evicted), in insertion order."""
         self.kept_pieces = KeptPieces()
         self._line = asyncio.Lock()
         self._changed = asyncio.Event()
 
     @property
     def is_limited(self) -> bool:
-        """Whether files ever leave."""
+        """Whether the cache evicts files."""
         return self._lender is not None
 
     @property
     def bytes_max(self) -> float:
-        """Of all files together; infinite where the objects are on this machine."""
+        """Capacity of the cache; infinite with a local object store."""
         return float("inf") if self._lender is None else self._lender.lent_bytes_max
 
-    # --- work -------------------------------------------------------------------------------------------------------
+    # --- reads ------------------------------------------------------------------------------------------------------
     def begin(self, files: ShelvedFiles) -> _Work:
-        """Work on the segment begins, with what is near."""
+        """Register a read of the segment without fetching anything."""
         going = _Work()
         files.works.add(going)
         return going
 
     def end(self, files: ShelvedFiles, going: _Work) -> None:
-        """It has ended, and views nothing any more."""
+        """Unregister a read, which must no longer view any file, and release its pins."""
         files.works.discard(going)
         for file in going.held:
             file.holder_count -= 1
@@ -224,9 +228,9 @@ class FileCache:
                     file.usage.note(now_s)
             self._changed.set()
 
-    # --- coming -----------------------------------------------------------------------------------------------------
+    # --- fetching ---------------------------------------------------------------------------------------------------
     async def bring(self, files: ShelvedFiles, wanted: Sequence[NearFile[Any]], *, only_if_free: bool = False) -> _Work:
-        """Make the files near, or those for which room is free, and begin work on their segment."""
+        """Fetch and pin the files (with `only_if_free`, those that fit) and register a read of their segment."""
         async with self._line:
             if only_if_free:
                 wanted = self._fitting(wanted)
@@ -235,7 +239,7 @@ class FileCache:
                 wanted[-1].miss_count += 1
             going = _Work(wanted)
             files.works.add(going)
-            # Those that the segment has no longer, but this work needs, leave again when it ends.
+            # Files that were dropped from the segment but that this read needs are evicted again when it ends.
             files.dropped += [file for file in wanted if file not in files.all and file not in files.dropped]
             for file in wanted:
                 file.holder_count += 1
@@ -270,7 +274,7 @@ class FileCache:
             await self._changed.wait()
 
     def _send_away(self, wanted: Sequence[NearFile[Any]]) -> bool:
-        """Have one file leave; False when none may."""
+        """Evict one file that is not in `wanted`. Return False if none is evictable."""
 
         def may_leave(file: NearFile[Any]) -> bool:
             return self._may_leave(file) and file not in wanted
@@ -284,7 +288,7 @@ class FileCache:
         return file.value is not None and not file.holder_count
 
     def _fetch(self, file: NearFile[Any]) -> asyncio.Future[None]:
-        """Begin, unless that was done: whoever asked first may be gone before the file is here."""
+        """Start or join the download. It has its own task because the first requester may be cancelled."""
         if file.coming is None:
             file.coming = open_outcome()
             file.usage.note(self._runtime.clock.monotonic_s(), 0)
@@ -295,7 +299,7 @@ class FileCache:
 
     async def _open(self, file: NearFile[Any], outcome: asyncio.Future[None]) -> None:
         try:
-            # Whatever comes of it is for those who wait: code of other packages opens files, too.
+            # Pass any exception on to the waiters: plug-in code opens files, too.
             (failure,) = await asyncio.gather(self._opened(file), return_exceptions=True)
             settle(outcome, failure)
         finally:
@@ -315,8 +319,7 @@ class FileCache:
         file.value = await file.open(data)
 
     async def improve(self, done_without: Iterable[NearFile[Any]]) -> bool:
-        """Bring the file that is asked for most of those that are away, if there is room, or if one should leave for
-        it. Whether one came."""
+        """Fetch the most requested optional file if it fits or the policy prefers it. Return whether it was fetched."""
         now_s = self._runtime.clock.monotonic_s()
         away = [file for file in done_without if file.value is None and file not in self._near]
         wished = max(away, key=lambda file: file.usage.count(now_s), default=None)
@@ -330,15 +333,18 @@ class FileCache:
         self.end(wished.files, await self.bring(wished.files, [wished]))
         return True
 
-    # --- leaving ----------------------------------------------------------------------------------------------------
+    # --- eviction ---------------------------------------------------------------------------------------------------
     def send_away(self, file: NearFile[Any]) -> None:
-        """Let a file leave that may."""
+        """Evict a file if it is resident and not pinned."""
         if self._may_leave(file):
             self._remove(file)
 
     def tidy(self, files: ShelvedFiles) -> None:
-        """Let those leave that the segment has no longer, unless work is under way. Nothing here refers to them then,
-        so that what they were opened as ends with its last reader, and not when Python next looks for cycles."""
+        """Evict the segment's dropped files unless a read is in flight.
+
+        This removes the cache's references, so an opened file is freed with its last reader and not by the cyclic
+        garbage collector.
+        """
         if files.works:
             return
         for file in files.dropped:
@@ -346,7 +352,7 @@ class FileCache:
         files.dropped = [file for file in files.dropped if file in self._near]
 
     def _remove(self, file: NearFile[Any]) -> None:
-        """Let a file leave, if it is near. One of this machine closes with its segment, which may still be read."""
+        """Evict a resident file. A local file stays open until its segment closes, as it may still be read."""
         if file.value is None or file not in self._near:
             return
         if self._lender is not None:

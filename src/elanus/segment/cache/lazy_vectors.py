@@ -1,7 +1,8 @@
-"""A vector column whose file may be away: what is known of it without the file is here, and asking for more brings it,
-or a few of its rows where these can be read alone (`rows`).
+"""Lazy vector columns, whose file may not be resident.
 
-Both classes look like what they stand for. That an index answers, or that a filter passes nothing, takes no vectors.
+Metadata is available without the file. Access to the values fetches the file, or only the requested rows where they can
+be read separately (`remote_rows`). The classes are drop-in replacements for `Column` and `Vectors`, so a search that an
+index answers, or whose filter matches nothing, reads no vectors.
 """
 
 from __future__ import annotations
@@ -22,26 +23,26 @@ from elanus.segment.formats.open_files import Opened, VectorFile
 from elanus.segment.reader import missing_column
 
 FETCHED_BYTE_NS: Final = 3.0
-"""What reading one byte costs that is still in the store, so that whoever plans a search reads few."""
+"""Cost of reading one byte from the object store. It steers the planner towards plans that read few vectors."""
 
 
 class FiledColumn(Column):
-    """The column as it is stored."""
+    """A lazily fetched vector column in its stored type."""
 
     file: Opened[VectorFile]
     field: FieldSchema
     row_count: int
     rows: Mapping[int, FarRows]
-    """By field; those of this one are there once the file was."""
+    """Remote row readers by field id. A field has one once its file has been resident."""
 
     def __init__(
         self, file: Opened[VectorFile], field: FieldSchema, row_count: int, rows: Mapping[int, FarRows]
     ) -> None:
-        self.__dict__.update(file=file, field=field, row_count=row_count, rows=rows)  # a column is frozen
+        self.__dict__.update(file=file, field=field, row_count=row_count, rows=rows)  # Column is frozen
 
     @property
     def far(self) -> FarRows | None:
-        """The rows, where the file is away and they can be read alone."""
+        """The remote row reader, if the file is not resident and supports range reads."""
         return self.rows.get(self.field.field_id) if self.file.value is None else None
 
     def __len__(self) -> int:
@@ -58,7 +59,7 @@ class FiledColumn(Column):
 
     @cached_property
     def valid(self) -> Mask | None:
-        """Kept, as every search asks."""
+        """The validity mask, cached because every search reads it."""
         may_lack = self.field.nullable or self.field.is_function_output
         return self.file.get().column.valid if may_lack else None
 
@@ -70,30 +71,29 @@ class FiledColumn(Column):
         return self.row_count * self.field.dimension * np.dtype(NUMPY_DTYPES[self.field.data_type]).itemsize
 
     def stored(self, rows: Rows) -> Stored:
-        """Dense vectors of these rows."""
+        """Return the dense vectors of these rows in their stored type."""
         far = self.far
         if far is not None and far.are_few(rows):
             return far.take(rows)
         return np.asarray(self.values).take(rows, axis=0)
 
     def take(self, rows: Rows) -> Column:
-        """The rows at these indexes, in this order."""
         if self.far is None:
             return super().take(rows)
         return Column(self.stored(rows), None if self.valid is None else self.valid[rows])
 
     def slice(self, start: int, stop: int) -> Column:
-        """Rows [start, stop), without a copy."""
+        """Return rows [start, stop) without copying."""
         return super().slice(start, stop) if start < stop else missing_column(self.field, 0)
 
 
 class FiledVectors(Vectors):
-    """A dense column as searches take it. Norms are computed at first need and kept."""
+    """A lazily fetched dense column, prepared for search. Norms are computed on first use and cached."""
 
     column: FiledColumn
 
     def __init__(self, column: FiledColumn) -> None:
-        self.__dict__.update(column=column)  # as above
+        self.__dict__.update(column=column)  # Vectors is frozen
 
     def __len__(self) -> int:
         return self.column.row_count

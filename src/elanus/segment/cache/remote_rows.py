@@ -1,7 +1,8 @@
-"""Rows of a vector file that is away, read from the store a few at a time.
+"""Range reads of a few rows from a vector file that is not resident.
 
-A piece is some consecutive rows. Each was checksummed when the whole file was last here, verified, and is compared with
-that whenever it comes alone. Pieces live as long as somebody holds them, and the last ones used longer, up to a limit.
+A chunk is a run of consecutive rows. Chunk checksums are computed while the whole, verified file is resident, and every
+range read is checked against them. A chunk lives as long as a reader holds it; a bounded LRU cache retains recently
+used chunks beyond that.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from elanus.model.segment import FileRef
 from elanus.objects.store import ObjectStore
 
 PIECE_BYTES: Final = 16 * KIB
-"""Rows that are near to one another in a query are seldom so in a file: more would be read for nothing."""
+"""Chunk size. Nearest neighbours are rarely adjacent in a file, so larger chunks would waste reads."""
 KEPT_BYTES_MAX: Final = 32 * MIB
 ROWS_SHARE_MAX: Final = 1 / 16
-"""Of a file's rows. Who wants more gets the file sooner as a whole."""
+"""Largest fraction of a file's rows to read by range. Beyond it, fetching the whole file is faster."""
 
 
 class VectorPiece:
-    """Consecutive vectors as they are stored."""
+    """A chunk of consecutive vectors in their stored type."""
 
     __slots__ = ("__weakref__", "values")
 
@@ -40,7 +41,7 @@ class VectorPiece:
 
 
 class KeptPieces:
-    """The pieces used last, of all files."""
+    """LRU cache of vector chunks, shared by all files."""
 
     def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -48,7 +49,7 @@ class KeptPieces:
         self._pieces: OrderedDict[VectorPiece, None] = OrderedDict()
 
     def keep(self, pieces: Sequence[VectorPiece]) -> None:
-        """These were used."""
+        """Mark the chunks as recently used and evict down to the limit."""
         for piece in pieces:
             if piece in self._pieces:
                 self._pieces.move_to_end(piece)
@@ -60,19 +61,19 @@ class KeptPieces:
 
 
 class FarRowsError(ElanusError):
-    """The rows asked for are away. Ends in `file_cache.ShelvedFiles.read`."""
+    """Cache miss: the requested rows are not in memory. `file_cache.ShelvedFiles.read` handles it."""
 
     code = 2
     action = Action.RETRY
 
     def __init__(self, rows: FarRows, numbers: Sequence[int]) -> None:
-        super().__init__(f"{len(numbers)} pieces of {rows.file.key} are away")
+        super().__init__(f"{len(numbers)} chunks of {rows.file.key} are not cached")
         self.rows = rows
         self.numbers = numbers
 
 
 class FarRows:
-    """See the module's head. Made of a file that is here, `data`, and its dense column."""
+    """Range reader for one vector file, created from the resident file `data` and its dense column `values`."""
 
     def __init__(self, objects: ObjectStore, kept: KeptPieces, file: FileRef, data: memoryview, values: Stored) -> None:
         self.file = file
@@ -87,11 +88,11 @@ class FarRows:
         self._pieces: WeakValueDictionary[int, VectorPiece] = WeakValueDictionary()
 
     def are_few(self, rows: Rows) -> bool:
-        """Whether so many are sooner read piece by piece."""
+        """Return whether range reads of these rows are faster than fetching the file."""
         return bool(len(rows) <= ROWS_SHARE_MAX * self._shape[0])
 
     def take(self, rows: Rows) -> Stored:
-        """The vectors of these rows. FarRowsError. On any thread."""
+        """Return the vectors of these rows. Thread-safe. Raises FarRowsError if a chunk must be fetched first."""
         numbers, places = np.unique(rows // self._piece_rows, return_inverse=True)
         pieces = [self._pieces.get(number) for number in numbers.tolist()]
         found = [piece for piece in pieces if piece is not None]
@@ -106,7 +107,10 @@ class FarRows:
         return out
 
     async def fetch(self, numbers: Sequence[int]) -> Sequence[VectorPiece]:
-        """These pieces, to be held for as long as they are needed. CorruptedError; errors of the store."""
+        """Fetch and return these chunks; the caller must hold them while it needs them.
+
+        Raises CorruptedError on a checksum mismatch, and the object store's errors.
+        """
         found = [self._pieces.get(number) for number in numbers]
         missing = [number for number, piece in zip(numbers, found, strict=True) if piece is None]
         fetched = await asyncio.gather(*(self._fetch(number) for number in missing))
@@ -121,5 +125,5 @@ class FarRows:
         data = await self._objects.get_range(self.file.key, start, count * self._row_bytes)
         if len(data) != count * self._row_bytes or crc32(data) != self._checksums[number]:
             raise CorruptedError(f"{self.file.key} is damaged at byte {start}")
-        # Somebody else may have fetched it meanwhile, and hold that one.
+        # A concurrent read may have fetched the chunk meanwhile and hold that instance.
         return self._pieces.setdefault(number, VectorPiece(np.frombuffer(data, self._dtype).reshape(count, -1)))

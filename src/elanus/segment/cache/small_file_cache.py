@@ -1,7 +1,7 @@
-"""Small files are decoded once: the same few bytes are opened again by each role of a process, and those of deletes by
-every segment that folds them in.
+"""Cache of decoded small files.
 
-What is kept is found by its bytes, so that it is never an older or another file; it must not be written to.
+Each role of a process opens the same small files, and every segment that applies a delete file decodes it. The cache is
+keyed by file content, so it cannot return a stale or wrong file. Cached values must not be modified.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from elanus.base.limits import KIB
 T = TypeVar("T")
 
 SMALL_BYTES: Final = 64 * KIB
-"""A file up to this size is decoded at once: reading one column costs as much as reading all."""
+"""Files up to this size are decoded eagerly: one column costs as much as all of them."""
 KEPT_BYTES_MAX: Final = 16 * KIB
 KEPT_FILES_MAX: Final = 128
-"""So many files of each kind, each up to that size, are kept decoded."""
+"""Cached files per decoder; each is at most `KEPT_BYTES_MAX` long."""
 
 
 def once_if_small(decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes | memoryview], T]:
-    """`decode`, which remembers what small files hold. What it raises is not remembered."""
+    """Wrap `decode` so that its results for small files are cached. Exceptions are not cached."""
     kept = lru_cache(maxsize=KEPT_FILES_MAX)(decode)
 
     def decoded(data: bytes | memoryview) -> T:
@@ -32,7 +32,7 @@ def once_if_small(decode: Callable[[bytes | memoryview], T]) -> Callable[[bytes 
 
 
 def _as_bytes(data: bytes | memoryview) -> bytes:
-    """Without a copy where the memory is that of bytes, which know their hash."""
+    """Convert to `bytes`, reusing the underlying object (and its cached hash) if possible."""
     if isinstance(data, memoryview) and type(data.obj) is bytes and len(data.obj) == len(data):
         return data.obj
     return bytes(data)

@@ -1,6 +1,6 @@
-"""Texts in packed pieces: whoever reads one unpacks its piece and no more.
+"""Chunked compression of TEXT values: reading one value decompresses only its chunk.
 
-A piece is a record batch of an Arrow file, which Arrow packs and unpacks. A long text has a piece to itself.
+A chunk is a compressed record batch of an Arrow IPC file. A long value gets its own chunk.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from elanus.base.limits import KIB
 from elanus.model.columns import Rows
 
 PIECE_BYTES: Final = 64 * KIB
-"""Of texts, before they are packed; a piece may have twice as many."""
+"""Target uncompressed size of a chunk. A chunk may be up to twice as large."""
 
 
 def piece_bounds(texts: pa.Array) -> Rows:
-    """Piece p has the texts [bounds[p], bounds[p + 1])."""
+    """Return the chunk boundaries: chunk p holds the values [bounds[p], bounds[p + 1])."""
     lengths = np.asarray(pc.binary_length(texts)).astype(np.int64)
     is_long = lengths > PIECE_BYTES
     begins = np.ones(len(lengths) + 1, np.bool_)
@@ -30,7 +30,7 @@ def piece_bounds(texts: pa.Array) -> Rows:
 
 
 class PackedTexts:
-    """The texts of a file, unpacked when they are asked for."""
+    """The values of a text file, decompressed on demand."""
 
     def __init__(self, data: memoryview | bytes, bounds: Rows) -> None:
         self._data = data
@@ -40,7 +40,7 @@ class PackedTexts:
         return int(self._bounds[-1])
 
     def take(self, places: pa.Array) -> pa.Array:
-        """Those at these places, in this order."""
+        """Return the values at these offsets, in the given order."""
         wanted: npt.NDArray[np.int64] = np.asarray(places).astype(np.int64, copy=False)
         if not len(wanted):
             return pa.array([], pa.large_string())
@@ -48,7 +48,7 @@ class PackedTexts:
         order = np.argsort(pieces, kind="stable")
         pieces, inner = pieces[order], (wanted - self._bounds[pieces])[order]
         groups = [0, *(np.flatnonzero(np.diff(pieces)) + 1).tolist(), len(pieces)]
-        # A reader of their own for each call: it is not said that threads may share one.
+        # Open a reader per call: Arrow does not document its readers as thread-safe.
         options = pa.ipc.IpcReadOptions(use_threads=False)
         with pa.ipc.open_file(pa.py_buffer(self._data), options=options) as reader:
             found = pa.concat_arrays(

@@ -1,10 +1,10 @@
-"""The files of a sealed segment.
+"""The file formats of a sealed segment.
 
-Scalar columns, with `$timestamp` and (where some row is deleted) `$deleted_at`, are one Parquet file whose columns
-carry the user's field names and Parquet field ids, so that DuckDB, Polars and Spark read it without help. Each vector
-column is one Arrow IPC file of one record batch: object, cached file and mapped array are the same bytes. Texts
-that stand apart (`segment.texts`) are in such a file, too, packed by pieces (`segment.packed`). A version stands in the
-metadata of all.
+Scalar columns, `$timestamp` and (if any row is deleted) `$deleted_at` form one Parquet file. Its columns carry the
+user's field names and Parquet field ids, so DuckDB, Polars and Spark can read it directly. Each vector column is an
+Arrow IPC file with one record batch, so the object, the cached file and the mapped array are the same bytes.
+Out-of-line TEXT values (`text_files`) are Arrow IPC files too, compressed in chunks (`compressed_text`). Every file has
+a format version in its metadata.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from elanus.segment.stacked_vectors import StackedVectors
 
 FORMAT_VERSION: Final = "1"
 PACKED_VERSION: Final = "2"
-"""Of files of texts. Those of version 1 were not packed."""
+"""Format version of text files. Version 1 was not compressed."""
 TIMESTAMP_COLUMN: Final = "$timestamp"
 DELETED_AT_COLUMN: Final = "$deleted_at"
 _VERSION_KEY: Final = b"elanus.format"
@@ -49,14 +49,13 @@ class SegmentData:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFiles:
-    """Encoded files of a segment, vectors by field id as parts to be written one after another."""
+    """The encoded files of a segment. Each vector file, by field id, is a sequence of buffers to write in order."""
 
     scalars: pa.Buffer
     vectors: Mapping[int, Sequence[memoryview]]
 
 
 def encode_segment(data: SegmentData, schema: CollectionSchema) -> SegmentFiles:
-    """The files of these rows."""
     scalars: dict[str, tuple[int, pa.Array]] = {}
     vectors: dict[int, Sequence[memoryview]] = {}
     for field in schema.fields:
@@ -72,7 +71,7 @@ def encode_segment(data: SegmentData, schema: CollectionSchema) -> SegmentFiles:
 
 
 def scalar_bytes(data: SegmentData, schema: CollectionSchema) -> int:
-    """Memory that the columns of the scalar file take when they are decoded."""
+    """Return the decoded size of the scalar file's columns."""
     columns = data.batch.columns
     fields = [columns[field.field_id].nbytes for field in schema.fields if not field.data_type.is_vector]
     return sum(fields) + data.timestamps.nbytes + (0 if data.deleted_at is None else data.deleted_at.nbytes)
@@ -85,7 +84,7 @@ def _encode_scalars(columns: Mapping[str, tuple[int, pa.Array]]) -> pa.Buffer:
 
 
 def marked_anew(data: bytes | memoryview, deleted_at: Timestamps | None) -> pa.Buffer:
-    """A file of scalars with other marks of what is deleted, all else unchanged."""
+    """Return a copy of a scalar file with its `$deleted_at` column replaced."""
     table = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data))).read(use_threads=False)
     if DELETED_AT_COLUMN in table.column_names:
         table = table.drop_columns([DELETED_AT_COLUMN])
@@ -106,7 +105,7 @@ def _written(table: pa.Table) -> pa.Buffer:
 
 
 class _Parts:
-    """A file for Arrow to write to that keeps what it is given, so that vectors are not copied."""
+    """An Arrow output sink that collects buffers by reference, so that vectors are not copied."""
 
     closed = False
 
@@ -114,15 +113,14 @@ class _Parts:
         self.parts: list[memoryview] = []
 
     def write(self, data: bytes | pa.Buffer) -> None:
-        """The next part."""
         self.parts.append(memoryview(data))
 
     def flush(self) -> None:
-        """Nothing is held back."""
+        """Do nothing: writes are not buffered."""
 
 
 def encode_texts(texts: pa.Array) -> Sequence[memoryview]:
-    """The file of texts that stand apart."""
+    """Encode a file of out-of-line TEXT values."""
     bounds = piece_bounds(texts).tolist()
     metadata = {_VERSION_KEY: PACKED_VERSION.encode(), _BOUNDS_KEY: " ".join(map(str, bounds)).encode()}
     arrow_schema = pa.schema([pa.field("text", texts.type)], metadata=metadata)
@@ -135,15 +133,15 @@ def encode_texts(texts: pa.Array) -> Sequence[memoryview]:
 
 
 def _encode_vectors(column: Column) -> Sequence[memoryview]:
-    """The file of a column of vectors, which are not copied."""
+    """Encode a vector file without copying the vectors."""
     if isinstance(column, StackedVectors):
-        # Arrow writes one array. It gets one that nobody fills, whose place in the file the vectors take.
+        # Arrow needs one array. Write an uninitialized placeholder, then substitute the real parts for it.
         blank = np.empty((len(column), *column.parts[0].shape[1:]), column.parts[0].dtype)
         file = _encode_alone("vector", to_arrow(Column(blank)))
         for place, part in enumerate(file):
             if pa.py_buffer(part).address == blank.ctypes.data:
                 return [*file[:place], *map(_bytes_of, column.parts), *file[place + 1 :]]
-        column = Column(column.values)  # an Arrow that copies what it writes
+        column = Column(column.values)  # this Arrow version copies what it writes
     return _encode_alone("vector", to_arrow(column))
 
 
@@ -160,12 +158,12 @@ def _encode_alone(name: str, array: pa.Array) -> Sequence[memoryview]:
 
 
 def open_vectors(data: memoryview | bytes, name: str) -> Column:
-    """The column of a vector file, viewing `data`."""
+    """Return the column of a vector file as a view of `data`."""
     return from_arrow(_open_alone(data, name, "vector"))
 
 
 def open_texts(data: memoryview | bytes, name: str) -> pa.Array | PackedTexts:
-    """The texts of a file of theirs, viewing `data`."""
+    """Return the values of a text file as a view of `data`."""
     try:
         with pa.ipc.open_file(pa.py_buffer(data)) as reader:
             metadata = reader.schema.metadata
@@ -197,7 +195,7 @@ def _check_version(metadata: Mapping[bytes, bytes] | None, name: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Scalars:
-    """A Parquet file of scalars: its metadata, its columns' names by field id, and those that are decoded."""
+    """An open scalar file: its metadata, its column names by field id, and the columns decoded so far."""
 
     file: pq.ParquetFile
     metadata: Mapping[bytes, bytes] | None
@@ -205,7 +203,7 @@ class _Scalars:
     columns: dict[int, Column]
 
     def read(self, field_ids: Sequence[int]) -> Column:
-        """Decode columns, and keep them. The last one."""
+        """Decode and cache these columns. Return the last one."""
         wanted = None if len(field_ids) == len(self.names) else [self.names[one] for one in field_ids]
         table = self.file.read(columns=wanted, use_threads=False)
         for field_id in field_ids:
@@ -215,7 +213,7 @@ class _Scalars:
 
 @once_if_small
 def _scalars_of(data: memoryview | bytes) -> _Scalars:
-    """Of a small file all columns are decoded, so that what is shared does not change any more."""
+    """Open a scalar file. A small file is decoded in full, so that the shared result is never modified."""
     file = pq.ParquetFile(pa.BufferReader(pa.py_buffer(data)))
     arrow_schema = file.schema_arrow
     if _version_of(arrow_schema.metadata) != FORMAT_VERSION:
@@ -228,7 +226,7 @@ def _scalars_of(data: memoryview | bytes) -> _Scalars:
 
 
 class ScalarFile:
-    """Columns of a Parquet file of scalars, each decoded on first use and kept until `forget`."""
+    """The columns of a scalar Parquet file, each decoded on first use and cached until `forget`."""
 
     def __init__(self, data: memoryview | bytes, name: str) -> None:
         try:
@@ -238,20 +236,19 @@ class ScalarFile:
         self._name = name
         self._is_small = len(data) <= SMALL_BYTES
         self.decoded_bytes = 0
-        """Memory that columns take which were decoded one by one."""
+        """Size of the lazily decoded columns."""
         _check_version(self._scalars.metadata, name)
 
     @property
     def row_count(self) -> int:
-        """Rows in the file."""
         return int(self._scalars.file.metadata.num_rows)
 
     def has(self, field_id: int) -> bool:
-        """Whether the file was written with this field."""
+        """Return whether the file was written with this field."""
         return field_id in self._scalars.names
 
     def column(self, field_id: int) -> Column:
-        """The column of that field id; 1 is `$timestamp`, 2 `$deleted_at`."""
+        """Return the column with this field id; 1 is `$timestamp` and 2 is `$deleted_at`."""
         column = self._scalars.columns.get(field_id)
         if column is None:
             try:
@@ -262,15 +259,15 @@ class ScalarFile:
         return column
 
     def forget(self) -> None:
-        """Free the memory of decoded columns, but of those that somebody uses."""
+        """Drop the decoded columns. Readers that hold a reference are unaffected."""
         if not self._is_small:
             self._scalars.columns.clear()
             self.decoded_bytes = 0
 
     def timestamps(self) -> Timestamps:
-        """`$timestamp` of every row."""
+        """Return the `$timestamp` column."""
         return np.asarray(self.column(1).values, np.uint64)
 
     def deleted_at(self) -> Timestamps | None:
-        """A writable copy of `$deleted_at`; None where nothing was deleted."""
+        """Return a writable copy of `$deleted_at`, or None if no row is deleted."""
         return np.array(self.column(2).values, np.uint64) if self.has(2) else None

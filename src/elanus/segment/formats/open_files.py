@@ -1,4 +1,4 @@
-"""What the files of a segment are opened as."""
+"""Handles to the opened files of a segment."""
 
 from __future__ import annotations
 
@@ -16,29 +16,29 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Opened(Protocol[T_co]):
-    """What a file was opened as, whenever it is asked for."""
+    """A handle to an opened file that may not be resident."""
 
     @property
     def may_leave(self) -> bool:
-        """Whether it may be away another time."""
+        """Whether the file can be evicted."""
         ...
 
     @property
     def value(self) -> T_co | None:
-        """The same without asking for it: None while it is away."""
+        """The opened file, or None if it is not resident. Does not count as a use."""
         ...
 
     def get(self) -> T_co:
-        """What it was opened as; raises `segment.file_cache.AwayError` while the file is away."""
+        """Return the opened file. Raises `file_cache.AwayError` if it is not resident."""
         ...
 
     def ask(self) -> None:
-        """Count a use by somebody who does without it while it is away."""
+        """Count a use by a reader that can proceed without the file if it is not resident."""
         ...
 
 
 class HeldFile(Generic[T]):
-    """A file that is never away."""
+    """A handle to a file that is always resident."""
 
     __slots__ = ("value",)
     may_leave = False
@@ -47,29 +47,28 @@ class HeldFile(Generic[T]):
         self.value = value
 
     def get(self) -> T:
-        """What it was opened as."""
         return self.value
 
     def ask(self) -> None:
-        """Does nothing: uses count only for files that may leave."""
+        """Do nothing: uses are counted only for evictable files."""
 
 
 class Unread:
-    """A file that was not opened, as the reader does without it."""
+    """A placeholder for a file that the reader chose not to open."""
 
     may_leave = False
     value = None
 
     def get(self) -> NoReturn:
-        """Raises `InvariantError`: whoever asks has left out too much."""
-        raise InvariantError("a file is asked for that was left out")
+        """Raise InvariantError: the caller skipped a file that it needs."""
+        raise InvariantError("tried to read a segment file that was not opened")
 
     def ask(self) -> None:
-        """Does nothing: there is no file to be used."""
+        """Do nothing: there is no file."""
 
 
 class VectorFile:
-    """A vector column as it is stored, in `data`, and as searches take it."""
+    """An open vector file: its bytes (`data`), its stored column, and its searchable form."""
 
     __slots__ = ("_searchable", "column", "data")
 
@@ -79,7 +78,7 @@ class VectorFile:
         self._searchable: Vectors | ScoredVectors | None = None
 
     def searchable(self, field: FieldSchema) -> Vectors | ScoredVectors:
-        """Made at first need, and kept as long as the file is open."""
+        """Return the searchable form, created on first use and cached while the file is open."""
         if self._searchable is None:
             self._searchable = searchable(self.column.values, field)
         return self._searchable

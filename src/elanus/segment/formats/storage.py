@@ -1,4 +1,4 @@
-"""Segments to and from the object store."""
+"""Write segments to the object store and read them back."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ from elanus.segment.min_max_stats import value_ranges, vector_regions
 from elanus.segment.sealed import SealedSegment
 
 _DELETE_BYTE_US: Final = 0.02
-"""Reading one byte of a delete file, which is compressed."""
+"""Cost of decoding one byte of a compressed delete file."""
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentPlace:
-    """Where a new segment belongs, through which position deletes are folded into it, and its writer's token."""
+    """The identity of a new segment, the position through which deletes are applied, and the writer's token."""
 
     collection_id: int
     vchannel: str
@@ -56,7 +56,7 @@ class SegmentPlace:
 async def write_segment(
     runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, place: SegmentPlace
 ) -> SegmentEntry:
-    """Encode rows off the event loop, store their files, and return the entry a manifest may name."""
+    """Encode the rows off the event loop, store the files, and return the segment's manifest entry."""
     folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
     data, texts = await _with_texts_apart(runtime, objects, data, schema, folder)
     files = await runtime.compute.run_background(encode_segment, data, schema)
@@ -89,7 +89,7 @@ async def write_segment(
 async def _with_texts_apart(
     runtime: Runtime, objects: ObjectStore, data: SegmentData, schema: CollectionSchema, folder: str
 ) -> tuple[SegmentData, dict[int, tuple[TextFile, ...]]]:
-    """The rows with the places of their texts in TEXT fields, and the files in which these are."""
+    """Store TEXT values out of line. Return the rows with locators in their place, and the text files by field."""
     columns, texts = dict(data.batch.columns), dict[int, tuple[TextFile, ...]]()
     for field_id in (field.field_id for field in schema.fields if field.data_type is DataType.TEXT):
         column = columns[field_id]
@@ -106,7 +106,7 @@ async def _with_texts_apart(
 
 
 async def _with_read(runtime: Runtime, objects: ObjectStore, column: PlacedTexts, wanted: Sequence[int]) -> PlacedTexts:
-    """The column with these of its files read, if they had been left out."""
+    """Return the column with the `wanted` source files opened, if they were skipped."""
     sources = list(column.sources)
     for number in wanted:
         file = sources[number].file
@@ -116,13 +116,13 @@ async def _with_read(runtime: Runtime, objects: ObjectStore, column: PlacedTexts
 
 
 async def read_texts(runtime: Runtime, objects: ObjectStore, file: TextFile) -> Texts:
-    """Verify and map a file of texts. CorruptedError; ObjectNotFoundError."""
+    """Verify and map a text file. Raises CorruptedError or ObjectNotFoundError."""
     data = await map_verified(runtime, objects, file.file)
     return Texts(HeldFile(open_texts(data, file.file.key)), file)
 
 
 def _is_unfilled(data: SegmentData, field: FieldSchema) -> bool:
-    """Whether a function has yet to fill the field in some rows."""
+    """Return whether the field is a function output that some rows still lack."""
     valid = data.batch.columns[field.field_id].valid
     return field.is_function_output and valid is not None and not valid.all()
 
@@ -130,8 +130,11 @@ def _is_unfilled(data: SegmentData, field: FieldSchema) -> bool:
 async def open_segment(
     runtime: Runtime, objects: ObjectStore, entry: SegmentEntry, schema: CollectionSchema, *, reads_texts: bool = True
 ) -> SealedSegment:
-    """Verify and map a segment's data files, and hold them open. Without `reads_texts`, texts that stand apart can only
-    be handed on by `write_segment`. CorruptedError; ObjectNotFoundError."""
+    """Verify and map a segment's data files and hold them open.
+
+    Without `reads_texts`, TEXT columns can only be passed on to `write_segment`. Raises CorruptedError if a file is
+    damaged and ObjectNotFoundError if one is missing.
+    """
     scalars = await map_verified(runtime, objects, entry.scalars)
     vectors = {
         field_id: HeldFile(opened_vectors(file, await map_verified(runtime, objects, file)))
@@ -157,8 +160,11 @@ async def load_segment(
     schema: CollectionSchema,
     in_memory: Container[int],
 ) -> SealedSegment:
-    """A segment whose data files are among `files` and come when they are asked for. Vectors of the fields `in_memory`
-    are copied into memory of this process then. Errors of `ShelvedFiles.read`."""
+    """Return a segment whose data files are registered with `files` and fetched on demand.
+
+    Vectors of the fields in `in_memory` are copied into process memory when they are fetched. Raises the same errors as
+    `ShelvedFiles.read`.
+    """
     run_io, far_rows = runtime.compute.run_io, dict[int, FarRows]()
 
     def opened_vectors_of(field_id: int, data: memoryview) -> VectorFile:
@@ -182,13 +188,13 @@ async def load_segment(
 
 
 def opened_vectors(file: FileRef, data: memoryview, *, is_copied: bool = False) -> VectorFile:
-    """A vector file by its bytes, or by a copy of them in memory of this process."""
+    """Open a vector file as a view of `data`, or of a copy in process memory if `is_copied`."""
     data = copied(data) if is_copied else data
     return VectorFile(open_vectors(data, file.key), data)
 
 
 async def fold_deletes(runtime: Runtime, objects: ObjectStore, segment: SealedSegment, manifest: Manifest) -> None:
-    """Apply every delete that the manifest holds and the segment lacks. CorruptedError; ObjectNotFoundError."""
+    """Apply the manifest's deletes that the segment lacks. Raises CorruptedError or ObjectNotFoundError."""
     for file in manifest.deletes:
         if file.through > segment.deletes_through:
             data = await read_verified(runtime, objects, file.file)

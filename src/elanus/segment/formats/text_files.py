@@ -1,12 +1,12 @@
-"""TEXT columns of sealed segments.
+"""Out-of-line storage of the TEXT columns of sealed segments.
 
-Texts may be long, so they lie apart from the rows, in files that hold nothing else. The scalar file tells for each row
-where its text is: in which of the field's files, and which of that file's texts it is. So a read that does not ask for
-texts never opens these files, and another one reads the texts of its rows alone.
+TEXT values may be long, so they are stored in separate files. The scalar file holds a locator for each row: which of
+the field's files has the value, and at which offset. A read that does not request the field never opens these files,
+and one that does reads only the values of its rows.
 
-A merge hands a file on to the new segment, unread, when all of its texts stay. Otherwise, and as long as a file is
-small, the texts that stay are copied to a new one. So each text of a file belongs to one row of one segment, and what
-was deleted is gone after the merge that lets go of the row.
+Compaction reuses a file in the new segment, without reading it, if all of its values survive. Otherwise, or if the file
+is small, the surviving values are copied to a new file. So each value in a file belongs to exactly one row of one
+segment, and a deleted value is gone after the compaction that drops its row.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from elanus.segment.formats.compressed_text import PackedTexts
 from elanus.segment.formats.open_files import HeldFile, Opened
 
 HANDED_ON_BYTES_MIN: Final = 8 * MIB
-"""Smaller files are joined, so that a segment has few."""
+"""Smaller files are merged instead of reused, so that a segment has few files."""
 _TEXT_BITS: Final = 32
 _TEXT_MASK: Final = (1 << _TEXT_BITS) - 1
 
 
 @dataclass(frozen=True, slots=True)
 class Texts:
-    """Texts that stand together: those of a file, or some that have none yet."""
+    """A source of TEXT values: a text file, or an array that has not been written yet."""
 
     opened: Opened[pa.Array | PackedTexts]
     file: TextFile | None = None
@@ -41,19 +41,21 @@ class Texts:
 
 @cache
 def _empty() -> Texts:
-    """What stands for nulls. Not made before it is needed: a conversion to Arrow may load pandas (`model.arrow`)."""
+    """Return the source used for nulls. Created lazily because converting to Arrow may import pandas."""
     return Texts(HeldFile(pa.array([""], pa.large_string())))
 
 
 class PlacedTexts(Column):
-    """The texts of rows by their places: the number of one of `sources`, and in the lower bits that of a text in it.
-    What a null has for a place means nothing."""
+    """A TEXT column of locators: an index into `sources` in the high bits, an offset in that source in the low bits.
+
+    The locator of a null is undefined.
+    """
 
     sources: Sequence[Texts]
     places: Rows
 
     def __init__(self, sources: Sequence[Texts], places: Column) -> None:
-        self.__dict__.update(sources=sources, places=np.asarray(places.values))  # a column is frozen
+        self.__dict__.update(sources=sources, places=np.asarray(places.values))  # Column is frozen
         object.__setattr__(self, "valid", places.valid)
 
     def __len__(self) -> int:
@@ -61,7 +63,7 @@ class PlacedTexts(Column):
 
     @property
     def values(self) -> pa.Array:
-        """All texts, copied: for few rows."""
+        """A copy of all values. Use it only for a few rows."""
         places = (
             self.places if self.valid is None else np.where(self.valid, self.places, len(self.sources) << _TEXT_BITS)
         )
@@ -79,25 +81,25 @@ class PlacedTexts(Column):
 
     @property
     def nbytes(self) -> int:
-        """Of all texts of the files in which these are."""
+        """Total size of all values in the source files."""
         return sum(0 if one.file is None else one.file.text_bytes for one in self.sources)
 
     def placed(self, rows: Rows) -> PlacedTexts:
-        """The texts at these indexes, in this order, where they are."""
+        """Select these rows, in the given order, without reading their values."""
         return PlacedTexts(self.sources, Column(self.places[rows], None if self.valid is None else self.valid[rows]))
 
     def take(self, rows: Rows) -> Column:
-        """The texts at these indexes, in this order."""
+        """Read the values of these rows, in the given order."""
         chosen = self.placed(rows)
         return Column(chosen.values, chosen.valid)
 
     def slice(self, start: int, stop: int) -> Column:
-        """Rows [start, stop), without a copy."""
+        """Return rows [start, stop) without copying values."""
         return self.placed(np.arange(start, min(stop, len(self))))
 
 
 def joined(columns: Sequence[Column]) -> PlacedTexts:
-    """Texts of several parts, one part after another, where they are."""
+    """Concatenate TEXT columns without reading their values."""
     placed = [column if isinstance(column, PlacedTexts) else _in_memory(column) for column in columns]
     firsts = np.cumsum([0, *(len(column.sources) for column in placed)])
     places = [column.places + (first << _TEXT_BITS) for column, first in zip(placed, firsts, strict=False)]
@@ -113,8 +115,11 @@ def _in_memory(column: Column) -> PlacedTexts:
 
 @dataclass(frozen=True, slots=True)
 class Arrangement:
-    """Where the texts of a new segment are to be: in files that are handed on to it, and those of the rows `copied` in
-    a new one, which comes after them. `read`: the sources, by number, that these are copied from."""
+    """Layout of a new segment's TEXT column.
+
+    `files` are reused. The values of the rows in `copied` go to one new file, numbered after them. `read` lists the
+    indexes of the sources that these values are copied from.
+    """
 
     files: tuple[TextFile, ...]
     places: Column
@@ -123,7 +128,7 @@ class Arrangement:
 
 
 def arranged(column: Column) -> Arrangement:
-    """See the module's head."""
+    """Decide which text files to reuse and which values to copy."""
     present = np.ones(len(column), np.bool_) if column.valid is None else column.valid
     places, is_copied = np.zeros(len(column), np.int64), present.copy()
     files, read = list[TextFile](), list[int]()
@@ -144,5 +149,5 @@ def arranged(column: Column) -> Arrangement:
 
 
 def texts_of(column: Column, rows: Rows) -> pa.Array:
-    """The texts of these rows, ascending."""
+    """Return the values of these rows, which must be in ascending order."""
     return column.values if len(rows) == len(column) else column.take(rows).values

@@ -1,1 +1,1 @@
-"""Runtime to time, chance, identity, tasks and the disk; errors and limits. Knows nothing about databases."""
+"""Foundations with no database logic: the injected runtime, errors, limits and telemetry."""

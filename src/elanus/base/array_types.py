@@ -1,4 +1,4 @@
-"""NumPy arrays by what they hold, as kernels take them."""
+"""Type aliases for NumPy arrays by dtype, as used in kernel signatures."""
 
 from __future__ import annotations
 

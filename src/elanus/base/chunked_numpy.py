@@ -1,7 +1,7 @@
-"""NumPy calls that hold the interpreter's lock for as long as they run, in pieces short enough for serving threads.
+"""NumPy operations that would hold the GIL throughout, split into chunks so that serving threads can run.
 
-`np.repeat` takes about 10 ms for a million entries, during which no other Python thread runs. Sorting, indexing and
-arithmetic let the lock go and need nothing of this.
+`np.repeat` takes about 10 ms per million entries, during which no other Python thread runs. Sorting, indexing and
+arithmetic release the GIL and need no chunking.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import numpy as np
 import numpy.typing as npt
 
 REPEATED_ENTRIES: Final = 1 << 15
-"""Entries that are written while no other thread runs; one value's own are never split."""
+"""Output entries written per chunk. The repeats of a single value are never split."""
 REPEATED_VALUES: Final = 1 << 12
-"""Values that are read meanwhile."""
+"""Input values read per chunk."""
 
 
 def repeated(values: npt.NDArray[Any], counts: npt.NDArray[np.integer[Any]]) -> npt.NDArray[Any]:
-    """`np.repeat(values, counts)`: each value (n,) as often as its count (n,) says."""
+    """Compute `np.repeat(values, counts)` in chunks. Both arguments have shape (n,)."""
     if len(values) <= REPEATED_VALUES and (not len(counts) or int(counts.sum()) <= REPEATED_ENTRIES):
         return np.repeat(values, counts)
     ends = np.cumsum(counts)
@@ -34,8 +34,10 @@ def repeated(values: npt.NDArray[Any], counts: npt.NDArray[np.integer[Any]]) -> 
 
 
 def distinct(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
-    """The different values (n,), ascending. `np.unique` fills a hash table first, which takes 50 times as long for half
-    a million integers."""
+    """Return the distinct values of a 1-D array in ascending order.
+
+    `np.unique` builds a hash table first, which takes 50 times as long for half a million integers.
+    """
     ordered = np.sort(values)
     is_new = np.ones(len(ordered), np.bool_)
     np.not_equal(ordered[1:], ordered[:-1], out=is_new[1:])
@@ -43,9 +45,10 @@ def distinct(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
 
 
 def stable_order(labels: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-    """What sorts integers of at least zero, equal ones in their given order: a radix sort, least significant digits
-    first (Knuth, volume 3, 5.2.5). Digits have 16 bits, which NumPy itself sorts by radix, several times faster than
-    what it does with wider numbers."""
+    """Return the stable argsort of non-negative integers, using an LSD radix sort (Knuth, volume 3, 5.2.5).
+
+    Digits have 16 bits, because NumPy radix-sorts that width, several times faster than it sorts wider integers.
+    """
     width = labels.dtype.itemsize // 2
     digits = np.ascontiguousarray(labels).view(np.uint16).reshape(len(labels), width)
     order: npt.NDArray[np.int64] = np.arange(len(labels))
@@ -57,5 +60,5 @@ def stable_order(labels: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
 
 
 def copied(data: memoryview) -> memoryview:
-    """The same bytes in memory of this process, so that no file is mapped for them; other threads run meanwhile."""
+    """Copy `data` to the heap, so that it no longer depends on a mapped file. Releases the GIL."""
     return np.frombuffer(data, np.uint8).copy().data

@@ -1,5 +1,7 @@
-"""The checksum of logs and files: CRC-32 with zlib's polynomial. ISA-L computes it three times as fast as zlib, which
-serves where that library has no build."""
+"""CRC-32 with zlib's polynomial, the checksum of logs and files.
+
+ISA-L is three times as fast as zlib, which is the fallback on platforms without an ISA-L build.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""The root of every error Elanus raises, and what the caller is told to do about it.
+"""The base class of all Elanus errors, and the action each error asks of the caller.
 
-Each class of errors has an `Action`, which says what to do, and the number by which Milvus's clients know it. Classes
-for faults of this machine stand here, those for what clients can cause in `model.errors`. `wire.status` turns an error
-into what the client receives.
+Every error class has an `Action` and the numeric code that Milvus clients know it by. Server-side errors are defined
+here, client errors in `model.errors`. `wire.status` converts an error to the status that the client receives.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import ClassVar, Final, Self
 
 
 class Action(Enum):
-    """What the one who receives an error should do next."""
+    """What the caller should do after receiving an error."""
 
     FIX_REQUEST = "fix the request"
     RETRY = "retry"
@@ -27,11 +26,11 @@ class Action(Enum):
 
 
 PASSING: Final = frozenset({Action.RETRY, Action.ELSEWHERE, Action.UNKNOWN})
-"""What a background task answers by trying again later."""
+"""Actions of transient errors, which a background task retries later."""
 
 
 class ElanusError(Exception):
-    """Base of all typed errors. `code` is Milvus's merr code; the message is what the client reads."""
+    """Base of all typed errors. `code` is Milvus's merr code; the message is sent to the client."""
 
     code: ClassVar[int] = 65535
     action: ClassVar[Action] = Action.FIX_REQUEST
@@ -42,40 +41,42 @@ class ElanusError(Exception):
 
     @classmethod
     def saying(cls, message: str) -> Self:
-        """An error of this class with exactly this message, whatever its constructor takes."""
+        """Create an error of this class with exactly this message, bypassing the constructor."""
         error = cls.__new__(cls, message)
         error.message = message
         return error
 
     def copy(self) -> Self:
-        """The same error for one more caller: each raise adds its traceback to the exception that it raises."""
+        """Return a copy for another caller, because each raise appends its traceback to the exception object."""
         return self.saying(self.message)
 
 
 class InvariantError(ElanusError):
-    """A broken invariant. Nobody continues on a state that cannot be: what meets it ends, the work alone where that is
-    contained (`base.faults`), else the process."""
+    """An invariant was violated, so execution must not continue.
+
+    Inside `base.runtime.error_isolation` only the affected operation fails; elsewhere the process exits.
+    """
 
     code = 5
     action = Action.CORRUPTED
 
 
 class UnforeseenError(ElanusError):
-    """The work met an error that nobody foresaw (`base.faults`). Part of it may have been done."""
+    """An operation hit an unexpected exception (see `base.runtime.error_isolation`) and may be partly applied."""
 
     code = 5
     action = Action.REPORT
 
 
 class CorruptedError(ElanusError):
-    """Stored bytes are not what was written. The message names the file."""
+    """Stored bytes differ from what was written. The message names the file."""
 
     code = 5
     action = Action.CORRUPTED
 
 
 class FencedError(ElanusError):
-    """A higher term owns the resource; this holder must never act on it again."""
+    """A higher term owns the resource; the former owner must never use it again."""
 
     code = 904
     action = Action.FENCED
@@ -89,12 +90,14 @@ class OutcomeUnknownError(ElanusError):
 
 
 class ReplyLostError(OutcomeUnknownError):
-    """A call between roles was sent and its answer never came: it was done, will be done, or never will be. A read is
-    simply asked again."""
+    """A call between roles was sent but no reply arrived.
+
+    The call may have run, may still run, or may never run. Reads are simply retried.
+    """
 
 
 class UnavailableError(ElanusError):
-    """Not now: starting, moving, or waiting for a dependency. Nothing was done; the request may be sent again."""
+    """The service is starting, moving or waiting for a dependency. Nothing was done; it is safe to retry."""
 
     code = 2
     action = Action.RETRY
@@ -108,32 +111,32 @@ class OverloadedError(ElanusError):
 
 
 class TooLargeError(ElanusError):
-    """This process has too little memory for the task, however long it waits. Nothing was done; part of it may fit."""
+    """The task can never fit in this process's memory. Nothing was done; a smaller part may fit."""
 
     code = 3
     action = Action.ELSEWHERE
 
 
 class DiskFullError(ElanusError):
-    """No room on the disk. Nothing was done; writes succeed again once there is room."""
+    """The disk is full. Nothing was done; writes succeed again once space is freed."""
 
     code = 7
     action = Action.RETRY
 
 
 class StorageError(ElanusError):
-    """The disk or store answered with an error other than 'full'; the handle that met it is dead."""
+    """The disk or store returned an error other than 'full'. The affected handle is no longer usable."""
 
     code = 1001
     action = Action.RETRY
 
 
 class NoHardLinksError(StorageError):
-    """The file system gives a file one name only. Nothing was done."""
+    """The file system does not support hard links. Nothing was done."""
 
 
 class InUseError(ElanusError):
-    """Another live process holds the folder or the port; the message names it."""
+    """Another running process holds the directory or port; the message names it."""
 
     code = 5
     action = Action.FIX_REQUEST
@@ -141,7 +144,7 @@ class InUseError(ElanusError):
 
 @contextmanager
 def if_possible() -> Iterator[None]:
-    """What is done within may as well be left: an error that may pass ends it, and is told to nobody."""
+    """Run a best-effort block: a transient error ends the block silently, any other error propagates."""
     try:
         yield
     except ElanusError as error:

@@ -1,14 +1,13 @@
-"""Kernels in two forms: a loop that numba compiles at the first call, and its reference in NumPy.
+"""JIT kernels: loops that numba compiles on first use, each with a NumPy fallback.
 
-A kernel is written as a plain function over arrays and numbers, decorated with `kernel(reference)`; what only other
-kernels call is decorated with `part`. Nothing is compiled, and numba is not loaded, before the first call of a kernel.
-Compiled code releases the GIL and is kept in a folder of this user's (`base.private_folder`), or where
-`NUMBA_CACHE_DIR` says.
+A kernel is a plain function over arrays and scalars, decorated with `kernel(reference)`. Helpers that only kernels call
+are decorated with `part`. Nothing is compiled, and numba is not imported, until a kernel is first called. Compiled code
+releases the GIL and is cached in a per-user directory (`base.process.private_directory`) or in `NUMBA_CACHE_DIR`.
 
-The compiler takes seconds for each kernel, and holds the GIL. So it runs once, in a process of its own that leaves its
-work in that folder. This process then reads it, in tens of milliseconds, as does every installation that has the same
-kernel. Searches ask a kernel by `soon` or `now`, and the reference answers them meanwhile; builds call it and wait.
-Where there is no such folder, each process compiles for itself, on the thread that wants it.
+Compiling takes seconds per kernel and holds the GIL, so it runs once, in a subprocess that writes to the cache. This
+process, and any other installation with the same kernel, then loads the result in tens of milliseconds. Searches call a
+kernel through `soon` or `now` and use the fallback until it is ready; index builds call it directly and wait. Without a
+cache directory, each process compiles on the thread that needs the kernel.
 """
 
 from __future__ import annotations
@@ -36,26 +35,26 @@ R = TypeVar("R")
 
 FOLDER: Final = "kernels"
 FAST_MATH: Final = frozenset({"nsz", "nnan", "ninf", "reassoc", "contract", "arcp"})
-"""What the compiler may assume of sums: any order, no NaN. Inputs are checked to be finite when they arrive."""
+"""numba fast-math flags: sums may be reordered and NaN is assumed absent. Inputs are validated as finite on arrival."""
 
 _COMPILER: Final = "from elanus.base.jit import compile_for_others; compile_for_others()"
 
 
 class Announcement:
-    """Whom to tell that a kernel is being compiled, by its name: the composition root knows."""
+    """Holds the callback that receives a kernel's name when its compilation starts. The composition root sets it."""
 
     tell: Callable[[str], None] = staticmethod(lambda name: None)
 
 
 @cache
 def is_compiled() -> bool:
-    """Whether kernels run compiled in this process."""
+    """Return whether numba is installed, so that kernels run compiled in this process."""
     return find_spec("numba") is not None
 
 
 @cache
 def _library() -> Any:
-    """numba itself, loaded at the first call (about 0.3 s)."""
+    """Import and configure numba on first use (about 0.3 s)."""
     import numba
 
     base = os.environ.get("NUMBA_CACHE_DIR") or private_folder(FOLDER)
@@ -64,8 +63,10 @@ def _library() -> Any:
 
 
 def _stamp(version: str) -> str:
-    """A name for the text of all kernels, as numba itself does not notice when a part in another file changed, and for
-    what compiles them, as each version throws away what another has kept."""
+    """Return a cache key over the source of all kernels and the numba and Python versions.
+
+    numba does not notice when a helper in another file changes, and each version discards the cache of another.
+    """
     files = sorted(Path(__file__).parent.parent.glob("*/compiled/*.py"))
     texts = b"".join(file.read_bytes() for file in files)
     return f"{zlib.crc32(f'{version} {sys.version}'.encode() + texts):08x}"
@@ -73,8 +74,10 @@ def _stamp(version: str) -> str:
 
 @cache
 def _kept_source(folder: str, file: str) -> str:
-    """A copy of a source file in the folder of what is compiled, named by its text: numba finds its work again by the
-    path of the source, which is another in each installation. The file itself where no copy can be made."""
+    """Copy a source file into the cache directory under a content-derived name, and return the copy's path.
+
+    numba keys its cache by source path, which differs between installations. Returns `file` if the copy fails.
+    """
     try:
         text = Path(file).read_bytes()
         kept = Path(folder, f"{Path(file).stem}-{zlib.crc32(text):08x}.py")
@@ -82,7 +85,7 @@ def _kept_source(folder: str, file: str) -> str:
             written = kept.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
             kept.parent.mkdir(parents=True, exist_ok=True)
             written.write_bytes(text)
-            os.utime(written, (0, 0))  # older numbas ask when it was written, not for its text
+            os.utime(written, (0, 0))  # older numba versions key the cache by mtime, not by content
             written.replace(kept)
     except OSError:
         return file
@@ -90,14 +93,17 @@ def _kept_source(folder: str, file: str) -> str:
 
 
 class Part(Generic[P, R]):
-    """A function that only kernels call."""
+    """A compiled helper function that only kernels call."""
 
     def __init__(self, body: Callable[P, R]) -> None:
         self._body = body
         self._dispatcher: Any = None
 
     def dispatcher(self) -> Any:
-        """The body as numba sees it: the parts it names are dispatchers too. Two threads may both make one."""
+        """Return the numba dispatcher of the body, with the helpers it calls replaced by their dispatchers.
+
+        Two threads may race and each create one.
+        """
         if self._dispatcher is None:
             numba, body = _library(), self._body
             assert isinstance(body, FunctionType)
@@ -112,12 +118,12 @@ class Part(Generic[P, R]):
         return self._dispatcher
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """As plain Python; compiled code does not come here."""
+        """Run the body as plain Python. Compiled code bypasses this method."""
         return self._body(*args, **kwargs)
 
 
 class Kernel(Part[P, R]):
-    """A function that the rest of the package calls, arguments by position. `reference` takes and answers the same."""
+    """A JIT-compiled function with positional arguments. `reference` is its equivalent NumPy fallback."""
 
     def __init__(self, body: Callable[P, R], reference: Callable[P, R]) -> None:
         super().__init__(body)
@@ -128,23 +134,22 @@ class Kernel(Part[P, R]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether a call does its work at once; the first one compiles for seconds, or reads what was kept."""
+        """Whether a call runs immediately. The first call compiles for seconds or loads from the cache."""
         return self._chosen is not None
 
     def now(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """By the loop where it is ready, else by the reference: nothing is loaded and nothing compiled for this
-        call."""
+        """Run the compiled kernel if it is ready, else the fallback. Never loads or compiles anything."""
         return (self._chosen or self.reference)(*args, **kwargs)
 
     def soon(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """The same, and from the first call on a thread makes the loop ready for later ones."""
+        """Run like `now`; the first call also starts compiling the kernel on a background thread."""
         if self._chosen is None and not self._is_begun:
             self._is_begun = True
             threading.Thread(target=self._make_ready, args=args, name="compiling", daemon=True).start()
         return self.now(*args, **kwargs)
 
     def compiled(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """The loop, compiled, for tests."""
+        """Run the compiled kernel unconditionally. For tests."""
         return self.dispatcher()(*args, **kwargs)  # type: ignore[no-any-return]
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -153,7 +158,7 @@ class Kernel(Part[P, R]):
         return (self._chosen or self.reference)(*args, **kwargs)
 
     def _make_ready(self, *args: Any) -> None:
-        """Have the loop compiled for arguments like these; they are not touched."""
+        """Compile or load the kernel for the types of `args`, without running it."""
         with self._compiling:
             if self._chosen is None:
                 loop = self.dispatcher()
@@ -168,7 +173,7 @@ class Kernel(Part[P, R]):
 
 
 class Wanted(NamedTuple):
-    """A kernel and numba's types of its arguments."""
+    """A compilation request: a kernel and the numba types of its arguments."""
 
     module: str
     name: str
@@ -176,7 +181,7 @@ class Wanted(NamedTuple):
 
 
 def _mark_of(wanted: Wanted, loop: Any) -> Path | None:
-    """The file that says: this is kept, for such a machine. None where nothing can be kept."""
+    """Return the marker file showing that the kernel is cached for this CPU, or None if there is no cache."""
     folder = _library().config.CACHE_DIR
     if not folder:
         return None
@@ -185,21 +190,26 @@ def _mark_of(wanted: Wanted, loop: Any) -> Path | None:
 
 
 def _compile_elsewhere(wanted: Wanted, mark: Path) -> None:
-    """Run `compile_for_others`. Should that fail, the caller compiles, and meets the reason if the kernel has one."""
+    """Run `compile_for_others` in a subprocess.
+
+    If it fails, the caller compiles in-process and sees any error in the kernel itself.
+    """
     subprocess.run(
         [sys.executable, "-P", "-c", _COMPILER],
         input=pickle.dumps((wanted, mark)),
         env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
-        start_new_session=True,  # it ends its work though this process is interrupted
+        start_new_session=True,  # finish compiling even if this process is interrupted
         check=False,
     )
 
 
 def compile_for_others() -> None:
-    """The work of the compiling process: standard input names what is wanted and the mark to leave. Of several such
-    processes one compiles, and the others find it done."""
+    """Run the compiler subprocess: read the request and marker path from stdin, compile, and create the marker.
+
+    A file lock serializes concurrent compilers, so the later ones find the kernel cached.
+    """
     os.nice(BACKGROUND_NICENESS)
     wanted, mark = pickle.load(sys.stdin.buffer)
     loop = getattr(import_module(wanted.module), wanted.name).dispatcher()
@@ -211,15 +221,15 @@ def compile_for_others() -> None:
 
 
 def part(body: Callable[P, R]) -> Part[P, R]:
-    """A function that only kernels call."""
+    """Decorate a helper function that only kernels call."""
     return Part(body)
 
 
 def kernel(reference: Callable[P, R]) -> Callable[[Callable[P, R]], Kernel[P, R]]:
-    """The decorated loop, with its reference."""
+    """Decorate a loop as a `Kernel` with the NumPy fallback `reference`."""
     return lambda body: Kernel(body, reference)
 
 
 def _named(body: FunctionType) -> list[tuple[str, Any]]:
-    """Names of globals that the body mentions, and their values."""
+    """Return the (name, value) pairs of the globals that `body` references."""
     return [(name, body.__globals__[name]) for name in body.__code__.co_names if name in body.__globals__]

@@ -1,4 +1,4 @@
-"""Every bound in the system, by name. Milvus's own limits keep Milvus's values."""
+"""Named system-wide limits. Limits that Milvus also has use Milvus's values."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ DIMENSION_MIN: Final = 2
 DIMENSION_MAX: Final = 32768
 VARCHAR_BYTES_MAX: Final = 65535
 TEXT_BYTES_MAX: Final = REQUEST_BYTES_MAX
-"""What no request could bring is not taken out of files either."""
+"""Also applies to imports: a text too large for a request is not accepted from a file either."""
 ARRAY_CAPACITY_MAX: Final = 4096
 JSON_BYTES_MAX: Final = 65536
 COLLECTION_COUNT_MAX: Final = 65536
 DATABASE_COUNT_MAX: Final = 64
 USER_COUNT_MAX: Final = 100
 ROLE_COUNT_MAX: Final = 10
-"""With the two that come with the server."""
+"""Includes the two built-in roles."""
 
 # --- requests -------------------------------------------------------------------------------------------------------
 TOP_K_MAX: Final = 16384
@@ -51,8 +51,8 @@ PENDING_WRITE_BYTES_MAX: Final = 256 * MIB
 
 # --- coordinator ----------------------------------------------------------------------------------------------------
 META_TRANSACTION_OPERATIONS_MAX: Final = 120
-"""Below etcd's 128, with room for what a store adds of its own."""
+"""Below etcd's limit of 128, leaving headroom for operations that a store adds itself."""
 META_VALUE_BYTES_MAX: Final = 1 * MIB
 REASON_LENGTH_MAX: Final = 4096
-"""Of why a job failed, its record keeps so many characters: whoever wrote the files may have made it any length."""
+"""Characters of a job's failure reason that are stored. It may quote input files, so it can have any length."""
 TIMESTAMP_WINDOW_MS: Final = 3000

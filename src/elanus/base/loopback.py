@@ -1,4 +1,4 @@
-"""Which addresses stay on this machine, and no proxy on the way to them."""
+"""Detects loopback addresses and keeps connections to them from going through a proxy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _NAMES: Final = ("localhost", "127.0.0.1", "::1")
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach `host`, a name or an address without its port."""
+    """Return whether `host`, a name or address without a port, is reachable only from this machine."""
     if host == "localhost":
         return True
     try:
@@ -20,8 +20,10 @@ def is_loopback(host: str) -> bool:
 
 
 def keep_direct(environment: MutableMapping[str, str]) -> None:
-    """Let no proxy variable (http_proxy, all_proxy and their kin) catch connections to the loopback interface, in this
-    process and its children, whatever library makes them. To be called before any does."""
+    """Add the loopback addresses to `no_proxy`, so that http_proxy, all_proxy and the like do not apply to them.
+
+    This covers every library in this process and its children. Call it before any connection is opened.
+    """
     given = environment.get("no_proxy") or environment.get("NO_PROXY") or ""
     names = [name.strip() for name in given.split(",") if name.strip()]
     if "*" not in names:

@@ -1,4 +1,4 @@
-"""Whole numbers as clients spell them."""
+"""Strict parsing of decimal integers sent by clients."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ _SPELLED: Final = re.compile(r"-?\d{1,19}", re.ASCII)
 
 
 def whole_number(text: str) -> int | None:
-    """The number that the text spells; None where it spells none that 64 bits hold."""
+    """Parse a decimal integer; return None if `text` is malformed or outside the int64 range."""
     value = int(text) if _SPELLED.fullmatch(text) else None
     return None if value is None or not -(1 << 63) <= value < 1 << 63 else value

@@ -1,8 +1,8 @@
-"""Protocol buffers written and read by hand, for the few messages of services that others define.
+"""A minimal protobuf encoder and decoder for the few messages of third-party services.
 
-An integer field is a varint, strings and messages are length-prefixed. A message is built from `integer` and `chunk`
-pieces; one that came is split by `fields` into lists of values by field number, where unknown numbers are ignored, so
-that newer servers are understood.
+Integer fields are varints; strings and messages are length-prefixed. Build a message by concatenating the results of
+`integer` and `chunk`. `fields` splits a received message into lists of values by field number. Unknown fields are
+ignored, for compatibility with newer servers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Fields = dict[int, list[int | bytes]]
 
 
 def _varint(value: int) -> bytes:
-    if 0 <= value < 0x80:  # nearly all are
+    if 0 <= value < 0x80:  # the common case
         return _SHORT[value]
     value &= _WORD
     out = bytearray()
@@ -32,12 +32,12 @@ def _varint(value: int) -> bytes:
 
 
 def integer(number: int, value: int) -> bytes:
-    """An integer, boolean or enumeration field; written even when zero, as the members of a `oneof` must be."""
+    """Encode an integer, boolean or enum field. Zero is written too, as members of a `oneof` require."""
     return _varint(number << 3 | _VARINT) + _varint(value)
 
 
 def chunk(number: int, value: bytes) -> bytes:
-    """A bytes, string or message field."""
+    """Encode a bytes, string or message field."""
     return _varint(number << 3 | _CHUNK) + _varint(len(value)) + value
 
 
@@ -57,7 +57,7 @@ def _read_varint(data: bytes, place: int) -> tuple[int, int]:
 
 
 def fields(data: bytes) -> Fields:
-    """Values by field number. CorruptedError for bytes that are no message."""
+    """Decode a message into its values by field number. Raises CorruptedError if `data` is malformed."""
     found: Fields = {}
     place, end = 0, len(data)
     value: int | bytes
@@ -83,12 +83,12 @@ def fields(data: bytes) -> Fields:
             else:
                 found[tag >> 3] = [value]
     except IndexError:
-        raise CorruptedError("bytes that are no protocol buffer message") from None
+        raise CorruptedError("the bytes are not a valid protocol buffer message") from None
     return found
 
 
 def number(message: Fields, field: int) -> int:
-    """An int64 field; 0 when absent."""
+    """Return an int64 field, or 0 if it is absent."""
     value = message.get(field, [0])[-1]
     if not isinstance(value, int):
         raise CorruptedError(f"field {field} of a message is not an integer")
@@ -96,7 +96,7 @@ def number(message: Fields, field: int) -> int:
 
 
 def content(message: Fields, field: int) -> bytes:
-    """A bytes or message field; empty when absent."""
+    """Return a bytes or message field, or empty bytes if it is absent."""
     value = message.get(field, [b""])[-1]
     if not isinstance(value, bytes):
         raise CorruptedError(f"field {field} of a message is not a string of bytes")
@@ -104,7 +104,7 @@ def content(message: Fields, field: int) -> bytes:
 
 
 def contents(message: Fields, field: int) -> Iterator[bytes]:
-    """A repeated bytes or message field."""
+    """Yield the values of a repeated bytes or message field."""
     for value in message.get(field, ()):
         if not isinstance(value, bytes):
             raise CorruptedError(f"field {field} of a message is not a string of bytes")

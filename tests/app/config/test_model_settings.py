@@ -22,7 +22,7 @@ def test_addresses_are_origins() -> None:
     for other in ("http://gateway.example.org", "https://gateway.example.org:8443", "https://gateway.example.org.a.b"):
         with pytest.raises(RequestError, match="may not be called"):
             allowance.named_address(other)
-    with pytest.raises(ValueError, match="a path changes nothing"):
+    with pytest.raises(ValueError, match="without a path or query"):
         ModelSettings(addresses="http://a/v1").allowance({})
 
 

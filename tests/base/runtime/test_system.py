@@ -209,7 +209,7 @@ def test_a_folder_that_cannot_be_made_or_written_is_refused_with_the_way_out(tmp
     FolderLock.acquire(str(tmp_path / "new" / "folder"), make=True).release()
     (tmp_path / "file").touch()
     for wrong in (tmp_path / "file", tmp_path / "file" / "folder", Path("/proc/folder")):
-        with pytest.raises(StorageError, match="name another"):
+        with pytest.raises(StorageError, match="choose another"):
             FolderLock.acquire(str(wrong), make=True)
 
 

@@ -74,7 +74,7 @@ class Failing(MemoryObjectStore):
 
     async def delete(self, key: str) -> None:
         if self.fails:
-            raise OverloadedError("too many calls wait")
+            raise OverloadedError("too many calls are queued")
         await super().delete(key)
 
 

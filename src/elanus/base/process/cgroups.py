@@ -1,4 +1,4 @@
-"""What the control groups of this process say (Linux): those that a container or a service is held to."""
+"""Locates the Linux cgroup files that limit this process, for example in a container or service."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ _GROUPS: Final = Path("/proc/self/cgroup")
 
 
 def group_files(names: Mapping[str, str]) -> tuple[Path, ...]:
-    """A file of the process's own group, and the same of those around it; not all need be there. `names` has its path
-    with `{}` for the group's, by the controller as it stands in a line of `cgroup(7)`: empty for the one hierarchy, a
-    name for the older kind. Within a container the own group may be the root, while the process is told a path from
-    outside."""
+    """Return the candidate paths of a control file in this process's cgroup and its ancestors. Some may not exist.
+
+    `names` maps a controller, as listed in `cgroup(7)` (empty for cgroup v2, a name for v1), to a path template with
+    `{}` for the group's path. Inside a container the process's own group may be mounted as the root even though the
+    reported path is the host's.
+    """
     lines = _GROUPS.read_text(encoding="utf-8").splitlines() if _GROUPS.is_file() else []
     found = []
     for _, kinds, name in (line.split(":", 2) for line in lines):

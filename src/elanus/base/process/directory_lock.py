@@ -1,15 +1,17 @@
-"""One process per folder: an flock on a file that is never unlinked.
+"""Exclusive lock on a directory: an flock on a file that is never unlinked.
 
-Stories this closes (each was seen on Linux)
-1. flock belongs to the open file, which a forked child shares: the child believes it owns the store, and an idle child
-   keeps the lock after its parent is gone. So the pid is compared at each append (`held`), the child closes its copy at
-   the fork, and release unlocks before it closes.
-2. POSIX record locks vanish when any descriptor of the file is closed, even by a reader that wants the holder's pid. So
-   flock, not lockf.
-3. An unlinked and re-created lock file grants a second lock. So it is never unlinked, and the inode behind the name is
-   compared after locking.
-4. A file system without locks (a network share mounted so) is refused. Nothing else would do: record locks are missing
-   where flock is, and a file that merely exists either outlives its process or is taken from one that lives.
+The design avoids these failures, each observed on Linux:
+
+1. An flock belongs to the open file, which a forked child shares. The child would believe it owns the store, and an
+   idle child would hold the lock after its parent exits. So every append compares the pid (`held`), the child closes
+   its descriptor at fork, and `release` unlocks before closing.
+2. POSIX record locks are dropped when any descriptor of the file is closed, even by a reader looking up the holder's
+   pid. So this uses flock, not lockf.
+3. A lock file that is unlinked and re-created grants a second lock. So it is never unlinked, and the inode behind the
+   path is verified after locking.
+4. A file system without locks, such as a network share mounted without them, is rejected. There is no safe fallback:
+   record locks are missing wherever flock is, and a plain marker file either outlives its process or is stolen from a
+   live one.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ _PID_BYTES_MAX: Final = 32
 
 
 class FolderLock:
-    """The right of this process to write a folder, until `release` or the end of the process."""
+    """This process's exclusive write lock on a directory, held until `release` or process exit."""
 
     __slots__ = ("__weakref__", "_descriptor", "_folder", "_pid")
 
@@ -38,10 +40,10 @@ class FolderLock:
 
     @classmethod
     def acquire(cls, folder: str, *, make: bool = False) -> FolderLock:
-        """Lock a folder, which exists, or is made if it is missing and `make` says so.
+        """Lock a directory, creating it first if `make` is set.
 
-        InUseError, naming the holder's process id, if a live process has it; StorageError if it cannot be written, or
-        its file system cannot lock.
+        Raises InUseError, naming the holder's pid, if a live process holds the lock. Raises StorageError if the
+        directory is not writable or its file system does not support locks.
         """
         path = f"{folder}/{LOCK_FILE_NAME}"
         try:
@@ -61,20 +63,21 @@ class FolderLock:
                 os.close(descriptor)
         except OSError as error:
             raise StorageError(
-                f"cannot write to the folder {folder} ({error.strerror}): name another, or let this process write there"
+                f"cannot write to the directory {folder} ({error.strerror}): choose another directory, or "
+                "grant this process write access"
             ) from error
 
     def held(self) -> bool:
-        """Whether this very process still holds the lock: false after release, and in a forked child. Under 0.2 us."""
+        """Return whether this process holds the lock: false after release and in a forked child. Takes under 0.2 us."""
         return self._descriptor >= 0 and os.getpid() == self._pid
 
     def check(self) -> None:
-        """Raise InUseError unless `held`: the guard of every append."""
+        """Raise InUseError unless `held`. Called before every append."""
         if not self.held():
-            raise InUseError(f"{self._folder}: this process (pid {os.getpid()}) does not hold the folder's lock")
+            raise InUseError(f"{self._folder}: this process (pid {os.getpid()}) does not hold the directory's lock")
 
     def release(self) -> None:
-        """Give the folder up. Idempotent; in a forked child it only drops the inherited descriptor."""
+        """Release the lock. Idempotent; in a forked child it only closes the inherited descriptor."""
         if self._descriptor >= 0:
             if os.getpid() == self._pid:
                 fcntl.flock(self._descriptor, fcntl.LOCK_UN)
@@ -83,7 +86,7 @@ class FolderLock:
 
 
 def _lock(descriptor: int, folder: str) -> None:
-    """InUseError when somebody else has the lock, StorageError when there can be none."""
+    """Take the flock. Raises InUseError if another process holds it, StorageError if locks are unsupported."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -94,7 +97,7 @@ def _lock(descriptor: int, folder: str) -> None:
 
 
 def no_locks(place: str, error: OSError) -> StorageError:
-    """That a file system cannot lock, and the way out."""
+    """Return the error for a file system that does not support locks."""
     return StorageError(
         f"the file system of {place} cannot lock files ({error.strerror}), so two processes could write there at once:"
         " keep the data on a local disk, or mount the share with locks"

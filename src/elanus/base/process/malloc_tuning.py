@@ -1,6 +1,6 @@
-"""A small heap: an allocator keeps what was freed, and the process stays as large as its peak.
+"""Tunes malloc to return freed memory to the OS; otherwise the process stays at its peak size.
 
-Linux with glibc only; elsewhere both functions do nothing. The numbers are parameters of `mallopt(3)`.
+Tuning needs Linux with glibc and does nothing elsewhere. The negative constants are `mallopt(3)` parameters.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.max", "memory": "/sys/fs/cgroup/
 _STATUS: Final = Path("/proc/self/status")
 ARENAS: Final = 2
 LARGE_BYTES: Final = 4 * MIB
-"""Blocks of this size are mapped one by one and go back to the system when freed."""
+"""Blocks of at least this size get their own mmap and are returned to the OS when freed."""
 
 
 def _glibc() -> Any:
@@ -39,7 +39,7 @@ def _limit_files() -> tuple[Path, ...]:
 
 
 def machine_memory_bytes() -> int:
-    """What this process may use: the machine's memory, or its control group's limit where that is less."""
+    """Return the memory available to this process: the lower of physical memory and the cgroup limit."""
     found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")] if hasattr(os, "sysconf") else []
     for path in _limit_files():
         text = path.read_text(encoding="ascii").strip() if path.is_file() else ""
@@ -48,8 +48,10 @@ def machine_memory_bytes() -> int:
 
 
 def memory_share() -> float:
-    """What this process holds of the memory that it may use. Pages of mapped files do not count, as the system takes
-    them back. 0 where the system does not tell."""
+    """Return the fraction of the available memory that this process uses, or 0 if the OS does not report it.
+
+    File-backed pages are not counted, because the OS can reclaim them.
+    """
     try:
         lines = _STATUS.read_text(encoding="ascii", errors="replace").splitlines()
     except OSError:
@@ -59,7 +61,7 @@ def memory_share() -> float:
 
 
 def keep_heap_small() -> None:
-    """Few arenas, and large blocks outside of them; before threads start."""
+    """Limit the number of malloc arenas and mmap large blocks. Call before any threads start."""
     if _GLIBC is not None:
         _GLIBC.mallopt(_ARENA_MAX, ARENAS)
         _GLIBC.mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
@@ -67,6 +69,6 @@ def keep_heap_small() -> None:
 
 
 def release_memory() -> None:
-    """Return freed memory to the system; some milliseconds, off the event loop."""
+    """Return freed memory to the OS. Takes several milliseconds, so call it off the event loop."""
     if _GLIBC is not None:
         _GLIBC.malloc_trim(0)

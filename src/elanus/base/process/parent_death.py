@@ -1,4 +1,4 @@
-"""A process that ends with the one that started it, however that one ends. Linux sees to it, no other system does."""
+"""Terminates a child process when its parent dies for any reason. Linux only."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ import signal
 import sys
 from collections.abc import Callable
 
-PR_SET_PDEATHSIG = 1  # of Linux's prctl
+PR_SET_PDEATHSIG = 1  # Linux prctl option
 
 
 def end_with_parent(number: signal.Signals = signal.SIGTERM) -> Callable[[], None]:
-    """For a child to call before anything else: this signal reaches it when its parent dies."""
+    """Return a function that a child calls first, in order to receive signal `number` when its parent dies."""
     if sys.platform != "linux":
         return lambda: None
     system = ctypes.CDLL(None)

@@ -1,4 +1,4 @@
-"""A folder for caches, which no other user of the machine can write to."""
+"""A per-user cache directory that other users cannot write to."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ _OTHERS_MAY_WRITE: Final = 0o022
 
 
 def private_folder(name: str, environment: Mapping[str, str] | None = None) -> str | None:
-    """An absolute folder for files called `name` that this user owns and only this user may write to; made if need be.
+    """Return the absolute path of the cache directory `name`, owned and writable only by this user; create it if
+    needed.
 
-    `$XDG_CACHE_HOME`, else `~/.cache`. None where there is none: no home, a read-only root, a folder of somebody else.
-    What is kept there may hold code, so a shared folder such as /tmp is never taken.
+    It lives under `$XDG_CACHE_HOME`, or else `~/.cache`. Returns None if there is no home directory, the file system is
+    read-only, or another user owns the directory. The cache may contain code, so a shared directory such as /tmp is
+    never used.
     """
     given = os.environ if environment is None else environment
     base = given.get("XDG_CACHE_HOME") or _joined(given.get("HOME"), ".cache")

@@ -1,9 +1,8 @@
-"""A process beside this one that answers messages one after another: for code that may take its time and its memory, or
-crash, without this one's suffering.
+"""Sequential request/response RPC to a subprocess, which isolates code that is slow, memory-hungry or may crash.
 
-Both ends stand here. They speak over the standard input and output of the companion, which ends when its input does,
-and so never outlives who started it. A frame is its length in four bytes, then the content; an answer begins with a
-byte that tells an error.
+This module implements both ends. They communicate over the subprocess's stdin and stdout. The subprocess exits at the
+end of its input, so it never outlives its parent. A frame is a four-byte length followed by the payload. The first byte
+of a response indicates success or error.
 """
 
 from __future__ import annotations
@@ -23,21 +22,21 @@ from elanus.base.runtime.interfaces import Job, Runtime
 
 PENDING_MAX: Final = 1024
 START_S_MAX: Final = 600.0
-"""Until the first answer, for which a companion may load, or even fetch, a lot."""
+"""Timeout for the first response, before which the subprocess may have to load or download a lot."""
 ANSWER_S_MAX: Final = 120.0
 _LENGTH_BYTES: Final = 4
 _ANSWER, _ERROR = b"\x00", b"\x01"
 
 
 class CompanionError(ElanusError):
-    """The companion raised an error, ended, or took too long. It may well answer the next message."""
+    """The subprocess raised an error, exited or timed out. The next request may succeed."""
 
     code = 2
     action = Action.RETRY
 
 
 class CompanionProcess:
-    """Started for the first message, and again for the next one after it ended. `name` is for errors."""
+    """A subprocess that starts on the first request and restarts on demand after it exits. `name` is for errors."""
 
     def __init__(self, runtime: Runtime, name: str, command: Sequence[str]) -> None:
         self._runtime = runtime
@@ -48,9 +47,12 @@ class CompanionProcess:
         self._job: Job | None = None
 
     async def ask(self, message: bytes) -> bytes:
-        """Its answer. CompanionError, OverloadedError."""
+        """Send `message` and return the response.
+
+        Raises CompanionError if the subprocess fails, and OverloadedError if too many requests are queued.
+        """
         if len(self._waiting) >= PENDING_MAX:
-            raise OverloadedError(f"{self._name}: too many calls wait")
+            raise OverloadedError(f"{self._name}: too many calls are queued; retry later")
         outcome = open_outcome()
         self._waiting.append((message, outcome))
         self._more.set()
@@ -68,10 +70,10 @@ class CompanionProcess:
                 await self._live()
         finally:
             for _, outcome in self._waiting:
-                settle(outcome, CompanionError(f"{self._name}: the server stops"))
+                settle(outcome, CompanionError(f"{self._name}: the server is shutting down"))
 
     async def _live(self) -> None:
-        """One process, from its start to the first message that it leaves without an answer."""
+        """Run one subprocess, from its start until it fails to respond to a request."""
         process: Process | None = None
         within_s = START_S_MAX
         try:
@@ -112,8 +114,10 @@ async def _exchange(process: Process, message: bytes) -> bytes:
 
 
 def answer_messages(answer: Callable[[bytes], bytes]) -> None:
-    """What the companion does: answer until its input ends. An error of `answer` is its answer. What anything prints
-    goes to standard error."""
+    """Run the subprocess's side: respond to requests until stdin closes.
+
+    An exception from `answer` becomes an error response. Anything printed to stdout is redirected to stderr.
+    """
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     messages = sys.stdin.buffer
@@ -121,7 +125,7 @@ def answer_messages(answer: Callable[[bytes], bytes]) -> None:
         message = messages.read(int.from_bytes(length))
         try:
             told = _ANSWER + answer(message)
-        except Exception as error:  # whatever it is, whoever asked is told
+        except Exception as error:  # every error is reported to the caller
             told = _ERROR + f"{type(error).__name__}: {error}".encode(errors="replace")
         answers.write(len(told).to_bytes(_LENGTH_BYTES) + told)
         answers.flush()

@@ -1,4 +1,4 @@
-"""Many steps, a few at a time."""
+"""Runs async steps with bounded concurrency."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ AT_ONCE: Final = 4
 
 
 async def side_by_side(steps: Iterable[Callable[[], Awaitable[None]]], at_once: int = AT_ONCE) -> None:
-    """Take all steps. After one has failed no other is begun; its error is raised when those under way have ended."""
+    """Run all steps, `at_once` at a time. On a failure, wait for the steps in flight and then raise its error."""
     waiting = iter(steps)
 
     async def take() -> None:

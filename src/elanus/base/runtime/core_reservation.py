@@ -1,14 +1,14 @@
-"""Who has the cores while long work is done beside calls that somebody waits for.
+"""Reserves CPU cores for serving requests while long background work runs.
 
-On Linux a thread that wakes has a core at once where one is idle. Where all compute, it may have to wait for the end of
-another thread's turn, up to a tick of the clock (4 ms at 250 Hz), however nice that one is; and a search wakes several
-times. Two things help:
+On Linux a waking thread gets a core immediately if one is idle. If all are busy, it may wait for another thread's time
+slice to end, up to one scheduler tick (4 ms at 250 Hz), regardless of that thread's nice value. A search wakes threads
+several times. Two measures reduce this latency:
 
-- Threads that serve take short turns: whoever is used to them may interrupt others at once (Linux 6.12 and later).
-- Long work leaves some cores alone for as long as somebody is served.
+- Serving threads request short time slices, which lets them preempt other threads at once (Linux 6.12 and later).
+- Long work stays off some cores while requests are being served.
 
-Only what does without the interpreter's lock is long work: whoever waits for a core and has the lock holds up all the
-others.
+Only work that releases the GIL qualifies as long work: a thread that waits for a core while holding the GIL blocks all
+the others.
 """
 
 from __future__ import annotations
@@ -27,32 +27,30 @@ from typing import Final
 from elanus.base.process.cgroups import group_files
 
 CALM_S: Final = 1.0
-"""So long after the last answer nobody is served any more."""
+"""Seconds after the last response until the server counts as idle."""
 SHORT_TURN_S: Final = 0.0003
-"""The usual turn is 0.7 to 2.8 ms, by the number of cores."""
+"""Time slice of serving threads. The default is 0.7 to 2.8 ms, depending on the number of cores."""
 MARK: Final = "elanus builds"
-"""The name of threads that do long work, as `top -H` shows it. Threads have that of the one that starts them, so that
-those of a library are known, too."""
+"""The name of long-work threads, as shown by `top -H`. Child threads inherit it, so library threads are marked too."""
 
 _QUOTAS: Final = {"": "/sys/fs/cgroup/{}/cpu.max", "cpu": "/sys/fs/cgroup/cpu/{}/cpu.cfs_quota_us"}
 _PERIOD: Final = "cpu.cfs_period_us"
 _THREADS: Final = Path("/proc/self/task")
 _SET_ATTRIBUTES: Final = {"x86_64": 314, "aarch64": 274}
-"""The number of sched_setattr(2), which few C libraries offer, by machine."""
+"""The syscall number of sched_setattr(2) by architecture; few C libraries have a wrapper."""
 
 
 def available_cores() -> int:
-    """Cores this process may use: those that its affinity names, or fewer where its control group has less time than
-    they give."""
+    """Return the number of usable cores: the size of the CPU affinity set, capped by the cgroup CPU quota."""
     named = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
     return max(1, math.floor(min(named, _quota())))
 
 
 def _quota() -> float:
-    """Seconds of processor time that the process's control groups have in a second."""
+    """Return the lowest CPU quota of this process's cgroups, in CPU seconds per second."""
     found = math.inf
     for path in group_files(_QUOTAS):
-        with suppress(OSError):  # What is not there, or not for us to read, is no limit.
+        with suppress(OSError):  # A missing or unreadable file means no limit.
             words = path.read_text(encoding="ascii").split()
             if len(words) == 1:
                 words += path.with_name(_PERIOD).read_text(encoding="ascii").split()
@@ -62,7 +60,7 @@ def _quota() -> float:
 
 
 class _Attributes(ctypes.Structure):
-    """What sched_setattr(2) takes."""
+    """The `sched_attr` argument of sched_setattr(2)."""
 
     _fields_ = (
         ("size", ctypes.c_uint32),
@@ -77,8 +75,10 @@ class _Attributes(ctypes.Structure):
 
 
 def take_turns(turn_s: float) -> None:
-    """Let the calling thread, and those it starts, compute for so long at once where others wait for its core; 0 for as
-    long as is usual. Systems that know no such turns, and containers that let nobody choose, go on as before."""
+    """Set the scheduler time slice of the calling thread and the threads it starts; 0 restores the default.
+
+    Has no effect if the kernel does not support it or the container forbids it.
+    """
     number = _SET_ATTRIBUTES.get(os.uname().machine) if sys.platform == "linux" else None
     if number is None:
         return
@@ -90,26 +90,26 @@ def take_turns(turn_s: float) -> None:
 
 
 class LongWork:
-    """The long work of this process. `spared_cores`: how many it leaves alone while somebody is served."""
+    """Controls the CPU affinity of long work. `spared_cores` cores are left free while requests are being served."""
 
     def __init__(self, spared_cores: int = 0) -> None:
         self.spared_cores = spared_cores
         self._threads: set[int] = set()
-        """Those that make a long call."""
+        """Native ids of the threads that are running a long call."""
         self._answered = 0
         self._answered_s = -math.inf
         self._cores: set[int] | None = None
-        """While somebody is served: where long work is done."""
+        """The cores that long work is restricted to, or None while the server is idle."""
 
     def run(self, call: Callable[[], object]) -> None:
-        """Make a long call on this thread, which does nothing else afterwards."""
+        """Run a long call on this thread, which must not be reused afterwards."""
         thread = threading.get_native_id()
-        with suppress(OSError):  # Where threads cannot be named they keep to no cores.
+        with suppress(OSError):  # An unnamed thread is not re-pinned later.
             (_THREADS / str(thread) / "comm").write_text(MARK, encoding="ascii")
         self._threads.add(thread)
         try:
             kept = None
-            while kept is not self._cores:  # They may change meanwhile.
+            while kept is not self._cores:  # The set may change concurrently.
                 kept = self._cores
                 _keep_to(thread, _all_cores() if kept is None else kept)
             call()
@@ -117,11 +117,14 @@ class LongWork:
             self._threads.discard(thread)
 
     def share(self, threads: int) -> int:
-        """How many of so many threads may compute now, where that is not for long."""
+        """Return how many of `threads` threads a short computation may use right now."""
         return threads if self._cores is None else max(1, threads - self.spared_cores)
 
     def look(self, answered: int) -> None:
-        """Told a few times a second, by the thread that serves, how many calls were answered so far."""
+        """Update the reservation from the total count of responses.
+
+        The serving thread calls this a few times a second.
+        """
         now_s = time.monotonic()
         if answered != self._answered:
             self._answered, self._answered_s = answered, now_s
@@ -133,16 +136,16 @@ class LongWork:
 
 
 LONG_WORK: Final = LongWork()
-"""That of this process."""
+"""The process-wide instance."""
 
 
 def _all_cores() -> set[int]:
-    """Those that the process may run on."""
+    """Return the cores in the process's affinity set."""
     return os.sched_getaffinity(os.getpid()) if sys.platform == "linux" else set()
 
 
 def _others(count: int) -> set[int]:
-    """So many cores, of which that of the calling thread is the last; all where none would be left."""
+    """Choose `count` cores, picking the calling thread's core last. Return all cores if `count` is below 1."""
     cores = _all_cores()
     if count < 1 or not cores:
         return cores
@@ -151,14 +154,14 @@ def _others(count: int) -> set[int]:
 
 
 def _keep_all_to(cores: set[int]) -> None:
-    """Have all threads that bear the mark run on these cores alone."""
+    """Pin all threads named `MARK` to these cores."""
     for thread in _THREADS.iterdir() if _THREADS.is_dir() else ():
-        with suppress(FileNotFoundError, ProcessLookupError):  # It has ended.
+        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has exited.
             if (thread / "comm").read_text(encoding="ascii", errors="replace").strip() == MARK:
                 _keep_to(int(thread.name), cores)
 
 
 def _keep_to(thread: int, cores: set[int]) -> None:
     if sys.platform == "linux":
-        with suppress(OSError):  # It has ended, or the system allows nobody to choose.
+        with suppress(OSError):  # The thread has exited, or setting affinity is not permitted.
             os.sched_setaffinity(thread, cores)

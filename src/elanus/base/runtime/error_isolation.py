@@ -1,8 +1,8 @@
-"""Errors that nobody foresaw, kept to the work that met them: a definition, a job, what is done for one collection.
+"""Confines an unexpected error to the operation that raised it: a DDL operation, a job, or work on one collection.
 
-A task that dies takes its process down, and what killed it may be stored: the process that starts next would meet it
-again. So work that users ask for ends by itself. Its fault is reported, whoever waits for it is told, and what others
-asked for goes on.
+A crashed task takes its process down. If the cause is in stored state, the restarted process would crash again. So an
+operation requested by a user fails on its own: the error is reported, the waiting caller receives it, and other
+operations continue.
 """
 
 from __future__ import annotations
@@ -16,8 +16,7 @@ from elanus.base.runtime.interfaces import Tasks
 
 @contextmanager
 def contained(tasks: Tasks, name: str) -> Iterator[None]:
-    """Within it every error is a typed one: UnforeseenError takes the place of one that is not, and of a broken
-    invariant."""
+    """Report untyped exceptions and InvariantError raised in the block, and re-raise them as UnforeseenError."""
     try:
         yield
     except Exception as error:
@@ -25,4 +24,4 @@ def contained(tasks: Tasks, name: str) -> Iterator[None]:
             raise
         tasks.report(name, error)
         what = error.message if isinstance(error, ElanusError) else f"{type(error).__name__}: {error}"
-        raise UnforeseenError(f"{name} met a fault of the server's own, which its log tells of: {what}") from error
+        raise UnforeseenError(f"{name} failed with an internal server error (see the server log): {what}") from error

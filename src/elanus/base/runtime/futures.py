@@ -1,4 +1,4 @@
-"""What comes of work that goes on without whoever waits for it: a future, and the one way to settle it."""
+"""Helpers for futures whose work continues even if the waiting caller has gone."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ T = TypeVar("T")
 
 
 def open_outcome() -> asyncio.Future[Any]:
-    """One that is still to be settled. Whoever waits for it may be gone by then."""
+    """Create a pending future whose exception does not have to be retrieved."""
     outcome = asyncio.get_running_loop().create_future()
     outcome.add_done_callback(look_at)
     return outcome
 
 
 def look_at(outcome: asyncio.Future[Any]) -> None:
-    """Take note of the error, which asyncio reports otherwise once the outcome is forgotten."""
+    """Mark the future's exception as retrieved, so that asyncio does not log it at garbage collection."""
     if not outcome.cancelled():
         outcome.exception()
 
 
 def settle(outcome: asyncio.Future[T], result: T | BaseException) -> None:
-    """Tell the result, or the error to be raised, unless something was told before or the outcome was cancelled."""
+    """Set the future's result or exception, unless it is already done or cancelled."""
     if outcome.done():
         return
     if isinstance(result, BaseException):
@@ -33,8 +33,7 @@ def settle(outcome: asyncio.Future[T], result: T | BaseException) -> None:
 
 
 async def settle_by(outcome: asyncio.Future[T], steps: Awaitable[T]) -> None:
-    """Tell what the steps return or raise, whatever that is: it is for whoever waits. Only their cancellation is told
-    to nobody."""
+    """Await `steps` and pass the result or exception to `outcome`. Cancellation is not passed on."""
     try:
         settle(outcome, await steps)
     except Exception as error:
@@ -42,7 +41,7 @@ async def settle_by(outcome: asyncio.Future[T], steps: Awaitable[T]) -> None:
 
 
 async def gather_all(calls: Sequence[Awaitable[None]]) -> None:
-    """Wait for all of them, then raise the first failure."""
+    """Wait for all calls, then raise the first failure."""
     for outcome in await asyncio.gather(*calls, return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome

@@ -1,6 +1,7 @@
-"""The runtime: the only way for Elanus to reach time, chance, identity, concurrency and the disk.
+"""The runtime interfaces: Elanus's only access to time, randomness, ids, concurrency and the disk.
 
-Production passes real ones (`base.real`), the simulator passes virtual ones, and the code between never knows.
+Production injects real implementations (`base.runtime.system`) and the simulator injects virtual ones. The code that
+uses them cannot tell the difference.
 """
 
 from __future__ import annotations
@@ -13,54 +14,54 @@ from typing import Any, Final, Protocol, TypeVar
 T = TypeVar("T")
 
 UNKNOWN_FREE_BYTES: Final = 1 << 62
-"""Of a volume that does not tell its size, as some network shares: as good as endless."""
+"""Free space assumed for a volume that reports no size, such as some network shares: effectively unlimited."""
 
 
 class Clock(Protocol):
-    """Time. Wall time may jump; monotonic time never goes back."""
+    """A source of time. Wall-clock time may jump; monotonic time never goes backwards."""
 
     def now_ms(self) -> int:
-        """Wall clock, milliseconds since 1970-01-01 UTC."""
+        """Return the wall-clock time in milliseconds since 1970-01-01 UTC."""
         ...
 
     def monotonic_s(self) -> float:
-        """Seconds on a clock that only goes forward, from an arbitrary start."""
+        """Return monotonic time in seconds, from an arbitrary origin."""
         ...
 
     async def sleep(self, seconds: float) -> None:
-        """Give way for at least `seconds`."""
+        """Yield to the event loop for at least `seconds`."""
         ...
 
 
 class Random(Protocol):
-    """Chance and identity."""
+    """A source of random numbers and unique ids."""
 
     def token(self) -> str:
-        """A fresh 16-character hexadecimal name, never repeated."""
+        """Return a unique 16-character hexadecimal token."""
         ...
 
     def uniform(self) -> float:
-        """A float in [0, 1)."""
+        """Return a float in [0, 1)."""
         ...
 
     def below(self, bound: int) -> int:
-        """An integer in [0, bound)."""
+        """Return an integer in [0, bound)."""
         ...
 
 
 class Job(Protocol):
-    """A running task."""
+    """A handle to a running task."""
 
     def cancel(self) -> None:
-        """Ask the task to stop at its next await."""
+        """Cancel the task at its next await."""
         ...
 
     def done(self) -> bool:
-        """Whether it has ended, in whatever way."""
+        """Return whether the task has finished, failed or been cancelled."""
         ...
 
     async def wait(self) -> None:
-        """Wait for the end; raises what the task raised, except its own cancellation."""
+        """Wait for the task to end. Re-raises its exception, except its own cancellation."""
         ...
 
 
@@ -76,12 +77,12 @@ class Tasks(Protocol):
         ...
 
     def report(self, name: str, error: Exception) -> None:
-        """Tell the supervisor of an error that nobody foresaw and that ended only the work of that name."""
+        """Report to the supervisor an unexpected error that failed only the operation `name`."""
         ...
 
 
 class Compute(Protocol):
-    """Work that would hold the event loop for more than about a millisecond."""
+    """Thread pools for work that would block the event loop for more than about a millisecond."""
 
     async def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Run on a serving thread: at most one per core, one OpenMP thread each."""
@@ -92,7 +93,7 @@ class Compute(Protocol):
         ...
 
     async def run_aside(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Run on the one thread for short work that whoever sends much of it should wait for alone (passwords)."""
+        """Run on a single dedicated thread, so that a flood of short jobs (password hashing) delays only itself."""
         ...
 
     async def run_io(self, function: Callable[..., T], *arguments: Any) -> T:
@@ -101,17 +102,17 @@ class Compute(Protocol):
 
 
 class AppendFile(Protocol):
-    """A file that only grows. After any error the handle is dead: every later call raises StorageError."""
+    """An append-only file. After any error the handle is unusable: every later call raises StorageError."""
 
     def append(self, data: bytes | memoryview) -> None:
         """Write at the end; not durable before `sync`."""
         ...
 
     def gather(self, parts: Sequence[bytes | memoryview]) -> None:
-        """Write the parts one after another at the end, without joining large ones; not durable before `sync`.
+        """Append the parts in order without concatenating large ones; not durable before `sync`.
 
-        After DiskFullError some prefix of the bytes, but never all of them, may stand in the file; after any other
-        error possibly all.
+        After DiskFullError the file may contain a prefix of the bytes, but never all of them. After any other error it
+        may contain all of them.
         """
         ...
 
@@ -125,90 +126,96 @@ class AppendFile(Protocol):
 
 
 class ReadFile(Protocol):
-    """An open file that never changes, read in pieces. Any number of threads may read at once; released when nothing
-    refers to it."""
+    """An immutable file opened for thread-safe random reads. It is closed when the last reference is dropped."""
 
     @property
     def piece_count(self) -> int:
-        """Pieces read so far."""
+        """The number of chunks read so far."""
         ...
 
     def read_pieces(self, offsets: Sequence[int], into: Sequence[memoryview]) -> None:
-        """Fill each buffer from its offset on; the disk is told of all of them before the first is waited for.
-        StorageError, also where the file ends before a buffer is full."""
+        """Fill each buffer from its offset, prefetching all ranges before waiting for the first.
+
+        Raises StorageError on an I/O error or if the file ends before a buffer is full.
+        """
         ...
 
 
 class Files(Protocol):
-    """The disk. Paths are absolute strings with '/'. All calls block: use `Compute.run_io` off the start-up path.
+    """The file system. Paths are absolute strings with '/'. All calls block: use `Compute.run_io` after startup.
 
-    A name (created, linked, renamed or removed) is durable only after `sync_directory` of its folder.
-    OSError never leaves this door: ENOSPC becomes DiskFullError, a missing file FileNotFoundError,
-    an existing one FileExistsError, all else StorageError.
+    Creating, linking, renaming or removing a name is durable only after `sync_directory` on its directory. No plain
+    OSError escapes: ENOSPC becomes DiskFullError, a missing file FileNotFoundError, an existing file FileExistsError,
+    and everything else StorageError.
     """
 
     def create(self, path: str) -> AppendFile:
-        """Create a new file for appending; FileExistsError if the name is taken."""
+        """Create a new file for appending. Raises FileExistsError if it exists."""
         ...
 
     def read(self, path: str, offset: int = 0, length: int | None = None) -> bytes:
-        """Bytes [offset, offset + length), shorter at the end of the file."""
+        """Return bytes [offset, offset + length), or fewer at the end of the file."""
         ...
 
     def open(self, path: str) -> ReadFile:
-        """The file for reading in pieces, which are few among many: the system reads nothing ahead."""
+        """Open the file for sparse random reads, with read-ahead disabled."""
         ...
 
     def map(self, path: str) -> memoryview:
-        """The whole file as read-only memory; lives as long as anything refers to it."""
+        """Map the whole file read-only. The mapping lives as long as it is referenced."""
         ...
 
     def size(self, path: str) -> int:
-        """Length in bytes."""
+        """Return the file's size in bytes."""
         ...
 
     def exists(self, path: str) -> bool:
-        """Whether a file or folder of that name exists."""
+        """Return whether a file or directory exists at `path`."""
         ...
 
     def link(self, source: str, target: str) -> None:
-        """Give the file a second name; FileExistsError if `target` is taken, atomically. NoHardLinksError where the
-        file system has none."""
+        """Create a hard link atomically.
+
+        Raises FileExistsError if `target` exists, and NoHardLinksError if the file system has no hard links.
+        """
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Move a name, replacing `target` silently. For private temporary names only."""
+        """Rename a file, silently replacing `target`. For private temporary files only."""
         ...
 
     def remove(self, path: str) -> None:
-        """Remove a name; a missing one is not an error."""
+        """Remove a file; a missing file is not an error."""
         ...
 
     def list(self, path: str) -> list[str]:
-        """Names in a folder, sorted; empty if the folder does not exist."""
+        """Return the sorted names in a directory, or an empty list if it does not exist."""
         ...
 
     def make_directory(self, path: str) -> None:
-        """Create a folder and its parents durably; an existing one is fine."""
+        """Durably create a directory and its parents; an existing directory is not an error."""
         ...
 
     def sync_directory(self, path: str) -> None:
-        """Make the names in a folder durable."""
+        """Make the entries of a directory durable."""
         ...
 
     def locked(self, path: str) -> AbstractContextManager[None]:
-        """Let one thread at a time into a block, of all processes of this machine that name the same file, which is
-        made if need be. StorageError where the file system has no locks."""
+        """Hold an exclusive lock on `path` against all threads and processes on this machine; create the file if
+        needed.
+
+        Raises StorageError if the file system does not support locks.
+        """
         ...
 
     def free_bytes(self, path: str) -> int:
-        """Room left for this process on the volume of `path`; UNKNOWN_FREE_BYTES where the volume does not say."""
+        """Return the space available to this process on the volume of `path`, or UNKNOWN_FREE_BYTES if not reported."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """All runtime in one value, passed down from `app/`."""
+    """The bundle of runtime services, passed down from `app/`."""
 
     clock: Clock
     random: Random

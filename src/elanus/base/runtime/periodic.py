@@ -1,8 +1,8 @@
-"""Background loops: a step that is taken again and again for as long as its owner lives.
+"""Background loops that repeat a step for the lifetime of their owner.
 
-A step is taken when it is due and when the loop is woken, one at a time. A failure that may pass is told once, until it
-has passed, and the step is taken again after a pause that grows. Any other error ends the loop as it ends every task.
-How often a loop has failed and when it last succeeded are metrics.
+A step runs when it is due or when the loop is woken, never concurrently with another. A transient failure is logged
+once until it clears, and the step is retried with exponential backoff. Any other error ends the loop like any other
+task. Metrics record each loop's failure count and last success.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from elanus.base.telemetry.events import QUIET, Events
 from elanus.base.telemetry.metrics import METRICS
 
 _FAILURES: Final = METRICS.counter(
-    "elanus_loop_failures_total", "Steps of background loops that failed and were taken again.", ("loop",)
+    "elanus_loop_failures_total", "Background loop steps that failed and were retried.", ("loop",)
 )
 _SUCCEEDED: Final = METRICS.gauge(
     "elanus_loop_success_seconds", "When each running background loop last succeeded, in Unix time.", ("loop",)
@@ -28,8 +28,11 @@ _SUCCEEDED: Final = METRICS.gauge(
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """`every_s`: the step is due so long after the last one; 0: only when the loop is woken. A step that failed is
-    taken again after `retry_s`, then after longer, at most `retry_s_max`. Waking ends every pause."""
+    """The schedule of a `Loop`. Waking the loop cuts any delay short.
+
+    `every_s` is the delay between steps; 0 means run only when woken. A failed step is retried after `retry_s`, backing
+    off up to `retry_s_max`.
+    """
 
     every_s: float = 0.0
     retry_s: float = 0.5
@@ -37,7 +40,7 @@ class Pace:
 
 
 class Loop:
-    """See the module's head. `name` says what is done, the same for all loops that do it."""
+    """A periodic background task. `name` describes the work and is shared by all loops that do the same work."""
 
     def __init__(
         self, runtime: Runtime, name: str, step: Callable[[], Awaitable[None]], pace: Pace, events: Events = QUIET
@@ -51,23 +54,23 @@ class Loop:
         self._job: Job | None = None
 
     def start(self, *, at_once: bool = False) -> None:
-        """Begin, with a step or with a pause."""
+        """Start the loop. The first step runs immediately if `at_once`, otherwise after the usual delay."""
         if at_once:
             self.wake()
         self._job = self._runtime.tasks.spawn(self.run(), name=self.name)
 
     def wake(self) -> None:
-        """Have a step taken that begins after now."""
+        """Request a step that starts after this call."""
         self._woken.set()
 
     async def stop(self) -> None:
-        """Break off the step that is being taken, and take no other."""
+        """Cancel the running step and stop the loop."""
         if self._job is not None and not self._job.done():
             self._job.cancel()
             await self._job.wait()
 
     async def run(self) -> None:
-        """Take the steps in the caller's own task, until that is cancelled."""
+        """Run the loop in the caller's task until it is cancelled."""
         pace, trouble = self._pace, ""
         backoff = Backoff(self._runtime.random, pace.retry_s, pace.retry_s_max)
         pause_s = pace.every_s
@@ -95,7 +98,7 @@ class Loop:
             _SUCCEEDED.drop(self.name)
 
     async def _wait(self, seconds: float) -> None:
-        """Until the loop is woken; after `seconds` at the latest, unless these are 0."""
+        """Wait until the loop is woken or `seconds` have passed; 0 means no timeout."""
         if seconds and not self._woken.is_set():
             try:
                 await self._runtime.tasks.timeout(seconds, self._woken.wait())

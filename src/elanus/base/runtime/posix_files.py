@@ -1,17 +1,19 @@
-"""The real disk: POSIX files behind `runtime.Files`.
+"""The POSIX implementation of `interfaces.Files`.
 
-Invariants
-- Nothing here ever overwrites bytes: files only grow, and a name is taken by O_EXCL or link, except in `rename`.
-- A handle that met an error is dead. A failed sync marks dirty pages clean, so that a second sync would lie.
+Invariants:
+
+- Bytes are never overwritten: files are append-only, and names are created with O_EXCL or link, except in `rename`.
+- A handle is unusable after an error. A failed sync marks dirty pages clean, so a second sync would falsely succeed.
 - No plain OSError leaves this module.
 
-What file systems lack (containers, network shares, sticks), and what stands for it
-- Hard links: NoHardLinksError; the caller takes names in another way.
-- Syncing a folder: the whole volume is synced (`syncfs`), which writes the names too. Where that is missing as well, a
-  name cannot be promised to survive power loss, and the call fails.
-- Mapping a file: its bytes are read into memory.
-- F_FULLFSYNC (macOS): fsync, which asks a server to sync, where it is one that keeps the files.
-- A volume that does not tell its size counts as endless.
+Fallbacks for features that some file systems lack (containers, network shares, USB drives):
+
+- Hard links: raise NoHardLinksError; the caller claims names another way.
+- Directory sync: sync the whole volume (`syncfs`), which includes directory entries. If that is missing too, a name
+  cannot be guaranteed to survive power loss, and the call fails.
+- mmap: read the file into memory.
+- F_FULLFSYNC (macOS): use fsync, which on a network share asks the file server to sync.
+- Volume size: treat the free space as unlimited.
 """
 
 from __future__ import annotations
@@ -38,19 +40,18 @@ R = TypeVar("R")
 
 _FULL_ERRORS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _UNSUPPORTED: Final = frozenset({errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY})
-"""A call that the file system does not know: nothing was tried, nothing is lost."""
+"""Errors meaning that the file system does not implement the call: nothing was attempted and nothing is lost."""
 _NO_LINKS: Final = _UNSUPPORTED | {errno.EPERM, errno.EACCES, errno.EMLINK, errno.EXDEV}
 _NO_FOLDER_SYNC: Final = _UNSUPPORTED | {errno.EBADF, errno.EISDIR, errno.EPERM, errno.EACCES}
 _NO_MAPPING: Final = _UNSUPPORTED | {errno.ENODEV}
 _VECTOR_PARTS_MAX: Final = 1024
 """IOV_MAX of Linux and macOS."""
 _JOIN_BYTES_MAX: Final = 64 * KIB
-"""Below this, one copy costs less than a vector of parts."""
+"""Up to this size, concatenating the parts is cheaper than a vectored write."""
 _PORTION_BYTES: Final = 32 * MIB
-"""Of a long write. While the next portion is copied, the disk writes those before it, and the sync at the end has
-little left to wait for."""
+"""Chunk size of a long write. The disk writes earlier chunks while the next is copied, so the final sync is short."""
 _SYNC_FILE_RANGE_WRITE: Final = 2
-"""Of `sync_file_range(2)`: begin to write, and wait for nothing."""
+"""The `sync_file_range(2)` flag that starts writeback without waiting."""
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None) if sys.platform == "darwin" else None
 
 
@@ -58,7 +59,7 @@ def _typed(error: OSError) -> Exception:
     if isinstance(error, FileNotFoundError | FileExistsError):
         return error
     if error.errno in _FULL_ERRORS:
-        return DiskFullError(f"no room on the disk: {error}")
+        return DiskFullError(f"no space left on the disk: {error}")
     return StorageError(f"disk error: {error}")
 
 
@@ -88,7 +89,7 @@ def _sync(descriptor: int, *, data_only: bool) -> None:
 
 @cache
 def _range_sync() -> Any:
-    """Linux has it, Python has no call for it."""
+    """Return libc's `sync_file_range` (Linux only, not exposed by Python), or None."""
     found = getattr(ctypes.CDLL(None), "sync_file_range", None) if sys.platform == "linux" else None
     if found is not None:
         found.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
@@ -96,13 +97,13 @@ def _range_sync() -> Any:
 
 
 def _begin_to_sync(descriptor: int) -> None:
-    """Let the disk begin with what was written. Whether it can is told by the sync that follows."""
+    """Start writeback of the data written so far. The following sync reports any error."""
     if (call := _range_sync()) is not None:
         call(descriptor, 0, 0, _SYNC_FILE_RANGE_WRITE)
 
 
 def _sync_volume(descriptor: int) -> None:
-    """Sync everything on the volume of an open file; Python has no call for it. OSError ENOSYS where there is none."""
+    """Sync the whole volume of an open file with `syncfs`. Raises OSError (ENOSYS) if libc lacks it."""
     syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
     if syncfs is None:
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
@@ -128,7 +129,7 @@ def _sync_folder(descriptor: int, path: str) -> None:
 
 
 class PosixAppendFile:
-    """One growing file. Not thread-safe: the caller uses it from one thread at a time."""
+    """An append-only file. Not thread-safe: use it from one thread at a time."""
 
     __slots__ = ("_descriptor", "_failed", "_path")
 
@@ -157,7 +158,7 @@ class PosixAppendFile:
 
     def _guarded(self, work: Callable[P, None], *arguments: P.args, **named: P.kwargs) -> None:
         if self._failed or self._descriptor < 0:
-            raise StorageError(f"{self._path}: the handle is closed or met an error before")
+            raise StorageError(f"{self._path}: the handle is closed or failed earlier")
         try:
             work(*arguments, **named)
         except OSError as error:
@@ -192,7 +193,7 @@ class PosixAppendFile:
 
 
 def _portions(views: Sequence[memoryview]) -> Iterator[list[memoryview]]:
-    """The same bytes in lists that have `_PORTION_BYTES` each, the last one what is left."""
+    """Split the bytes into lists of `_PORTION_BYTES` each; the last list holds the remainder."""
     portion: list[memoryview] = []
     room = _PORTION_BYTES
     for view in views:
@@ -206,7 +207,7 @@ def _portions(views: Sequence[memoryview]) -> Iterator[list[memoryview]]:
 
 
 class PosixReadFile:
-    """One file read in pieces, by `pread` on the caller's thread."""
+    """A file read in chunks with `pread` on the caller's thread."""
 
     __slots__ = ("_descriptor", "_lock", "_path", "piece_count")
 
@@ -242,13 +243,13 @@ class PosixReadFile:
 
 
 def _advise(descriptor: int, offset: int, length: int, advice: str) -> None:
-    """Tell the system what will be read, where it listens (macOS does not)."""
+    """Call `posix_fadvise` if the platform has it (macOS does not)."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, offset, length, getattr(os, advice))
 
 
 class PosixFiles:
-    """`runtime.Files` on the operating system's file system."""
+    """`interfaces.Files` on the operating system's file system."""
 
     @_translated
     def create(self, path: str) -> AppendFile:
@@ -294,7 +295,7 @@ class PosixFiles:
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
-            raise NoHardLinksError(f"the file system of {target} makes no hard links: {error.strerror}") from error
+            raise NoHardLinksError(f"the file system of {target} supports no hard links: {error.strerror}") from error
 
     @_translated
     def rename(self, source: str, target: str) -> None:
@@ -359,7 +360,7 @@ def _open_locked(path: str) -> int:
 
 
 def _read_exactly(descriptor: int, offset: int, length: int) -> bytes:
-    """Up to `length` bytes from `offset`; one system call in the usual case (Linux caps a read at 2 GiB)."""
+    """Read up to `length` bytes at `offset`, usually in one system call (Linux caps a read at 2 GiB)."""
     first = os.pread(descriptor, length, offset)
     if len(first) in (0, length):
         return first

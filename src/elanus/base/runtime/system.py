@@ -1,4 +1,4 @@
-"""The real runtime: the machine's clock, chance, asyncio tasks, threads and disk, in one value with an end."""
+"""The production runtime: system clock, OS randomness, asyncio tasks, thread pools and POSIX files."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from elanus.base.runtime.tasks import LoopTasks, OnFailure
 from elanus.base.runtime.thread_pools import PoolCompute
 
 _STEADY_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Counts the time a machine is suspended (CLOCK_MONOTONIC does so on macOS): evidence must age in a sleeping laptop."""
+"""A clock that counts suspended time (CLOCK_MONOTONIC does on macOS): term checks must expire while a laptop sleeps."""
 
 
 class SystemClock:
-    """`runtime.Clock` of the machine and the running loop."""
+    """`interfaces.Clock` backed by the system clocks and the running event loop."""
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -36,7 +36,7 @@ class SystemClock:
 
 
 class SystemRandom:
-    """`runtime.Random` from the operating system's entropy."""
+    """`interfaces.Random` seeded from the operating system's entropy."""
 
     def __init__(self) -> None:
         self._generator = random.Random()
@@ -53,17 +53,17 @@ class SystemRandom:
 
 @dataclass(frozen=True, slots=True)
 class RealRuntime(Runtime):
-    """Runtime that own threads and tasks; `close` them when the process or handle ends."""
+    """A runtime that owns threads and tasks. `close` it when the process or handle shuts down."""
 
     tasks: LoopTasks
     compute: PoolCompute
 
     async def stop_tasks(self) -> None:
-        """Cancel every task spawned through these runtime and wait for their ends."""
+        """Cancel every task spawned through this runtime and wait for all of them to end."""
         await self.tasks.cancel_all()
 
     def close(self) -> None:
-        """Let the threads end. Idempotent; calls after it are refused."""
+        """Shut down the thread pools. Idempotent; later submissions are rejected."""
         self.compute.close()
 
 
@@ -75,12 +75,11 @@ def real_runtime(
     initialize_serving: Callable[[], None] | None = None,
     initialize_background: Callable[[], None] | None = None,
 ) -> RealRuntime:
-    """Runtime to the machine.
+    """Create the production runtime, and set the process's GIL switch interval to `SWITCH_S`.
 
-    `on_failure(name, error)` hears of every task that died of an unexpected error, `on_fault` of what ended less than a
-    task (by default the same). `cores` bounds the serving threads
-    (all available by default). The two callables run once on each new thread of their pool. From then on the threads
-    of this process take turns every `SWITCH_S`.
+    `on_failure(name, error)` is called for every task that dies of an unexpected error. `on_fault` (by default
+    `on_failure`) is called for an unexpected error that failed only one operation. `cores` limits the serving threads
+    and defaults to all available cores. Each initializer runs once on every new thread of its pool.
     """
     sys.setswitchinterval(SWITCH_S)
     return RealRuntime(

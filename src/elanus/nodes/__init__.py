@@ -1,1 +1,1 @@
-"""The roles: how they call one another (`contracts`, `codec`), and one package per role, strangers to each other."""
+"""The Milvus roles, one package each, and the RPC protocols between them. Roles never import each other."""

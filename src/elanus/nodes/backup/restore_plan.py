@@ -1,4 +1,4 @@
-"""From collections of a moment to those that a restore is to make: other ids and channels, and files of their own."""
+"""Restore planning: give backed-up collections new ids and channels, and copy their files."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from elanus.segment.formats.storage import SegmentPlace
 from elanus.segment.restore import Carrier, SourceShard, adopted
 
 Name = tuple[str, str]
-"""Of a collection: its database, and its own."""
+"""A collection's qualified name: (database, collection)."""
 
 
 def renamed(one: CollectionMoment, new: Name) -> CollectionMoment:
-    """The collection by another name, perhaps in another database; then its aliases stay behind."""
+    """Return the collection under a new name, possibly in another database. Renaming drops its aliases."""
     database, name = new
     if (one.database, one.collection.name) == new:
         return one
@@ -37,13 +37,13 @@ def renamed(one: CollectionMoment, new: Name) -> CollectionMoment:
 
 
 def ids_of(one: CollectionMoment) -> int:
-    """How many ids a collection needs beside its own."""
+    """Return how many ids a collection needs for its partitions, indexes and segments."""
     segments = sum(len(manifest.segments) for manifest in one.manifests)
     return len(one.collection.partitions) + len(one.collection.indexes) + segments
 
 
 class Moving:
-    """See the module's head."""
+    """Relocates backed-up collections to the ids and channels that a `RestoreDraft` reserves for them."""
 
     def __init__(self, runtime: Runtime, carrier: Carrier, draft: RestoreDraft, timestamp: int) -> None:
         self._runtime = runtime
@@ -54,7 +54,7 @@ class Moving:
         self.moved_segments = 0
 
     async def all(self, collections: Sequence[CollectionMoment]) -> tuple[CollectionMoment, ...]:
-        """Each at its place, with its files."""
+        """Relocate every collection, including its files."""
         return tuple(
             [await self._moved(one, place) for one, place in zip(collections, self._draft.places, strict=True)]
         )
@@ -93,7 +93,7 @@ class Moving:
         partition_ids: Mapping[int, int],
         index_ids: Mapping[int, int],
     ) -> Manifest:
-        """The shard's segments at their new place."""
+        """Relocate one shard's segments and return its new manifest."""
         origin = SourceShard(collection.schema.primary.field_id, self._timestamp, await self._deletes(manifest))
         segments: dict[int, SegmentEntry] = {}
 
@@ -132,7 +132,7 @@ class Moving:
 
 
 class Copying:
-    """Copies files of a place to a store; implements `adoption.Carrier`."""
+    """Copies files from an external location into an object store. Implements `segment.restore.Carrier`."""
 
     def __init__(self, runtime: Runtime, source: Place, objects: ObjectStore) -> None:
         self._runtime = runtime

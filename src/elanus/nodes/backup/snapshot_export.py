@@ -1,4 +1,4 @@
-"""Snapshots that leave a store, and come to another: as backups of one collection (`meta.moments`)."""
+"""Snapshot export and import. An exported snapshot is a backup of one collection (`meta.backup_manifest`)."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ from elanus.objects.export_locations import Place
 from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectStore, is_key
 
 LARGE_BYTES: Final = 64 * MIB
-"""Of larger files one at a time is on its way: a remote store has them in memory."""
+"""Larger files are copied one at a time, because a remote store holds them in memory."""
 DESCRIPTION_BYTES_MAX: Final = 64 * MIB
 
 
 def for_others(moment: Moment) -> Moment:
-    """The moment without what is not its collection's: users, roles and other databases."""
+    """Strip users, roles and other databases from a single-collection backup manifest."""
     (one,) = moment.collections
     databases = tuple(database for database in moment.databases if database.name == one.database)
     return msgspec.structs.replace(moment, access=None, databases=databases)
 
 
 def split_address(file: str) -> tuple[str, str]:
-    """The place and the key of an object that describes a backup. BadParameterError."""
+    """Split a backup manifest's URL into location and key. Raises BadParameterError if it is malformed."""
     address, anchor, name = file.rpartition(f"/{BACKUPS_PREFIX}")
     if not anchor or not name.endswith(BACKUP_ENDING) or not is_key(name):
         raise BadParameterError(
-            f"{file!r} describes no snapshot that Elanus has exported: it ends with "
-            f"/{BACKUPS_PREFIX}NAME{BACKUP_ENDING}, as the export said"
+            f"{file!r} names no snapshot exported by Elanus; use the path that the export returned, which "
+            f"ends with /{BACKUPS_PREFIX}NAME{BACKUP_ENDING}"
         )
     return address, BACKUPS_PREFIX + name
 
 
 class Export:
-    """Copies the files of a moment to a place, and then what describes them. What is there already stays."""
+    """Copies a snapshot's files, then its backup manifest, to an export location. Existing files are skipped."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore, place: Place) -> None:
         self._runtime = runtime
@@ -54,12 +54,12 @@ class Export:
         self._large = asyncio.Lock()
 
     async def copy(self, moment: Moment, key: str, copied: Callable[[], None]) -> None:
-        """All of it; `copied` is told of each file. BadParameterError where other files have the names."""
+        """Run the export, calling `copied` after each file. Raises BadParameterError if other files use its keys."""
         try:
             await side_by_side([partial(self._bring, file, copied) for file in moment.files.values()])
             await self._place.objects.put(self._place.folder + key, encode_moment(moment))
         except ObjectExistsError as error:
-            raise BadParameterError(f"{error.message}: export to a place that holds nothing else") from error
+            raise BadParameterError(f"{error.message}: export to a location that contains nothing else") from error
 
     async def _bring(self, file: FileRef, copied: Callable[[], None]) -> None:
         target = self._place.at(file)
@@ -73,29 +73,27 @@ class Export:
 
 @contextmanager
 def blaming(file: str) -> Iterator[None]:
-    """Within it, whatever is wrong with files from elsewhere is the fault of who named them, never of this store."""
+    """Report damaged or missing external files as BadParameterError, never as corruption of this store."""
     try:
         yield
     except ElanusError as error:
         if error.action is not Action.CORRUPTED and not isinstance(error, ObjectNotFoundError):
             raise
         raise BadParameterError(f"{file}: {error.message}") from error
-    except Exception as error:  # Whoever wrote it may have written anything.
-        raise BadParameterError(f"{file} does not fit together: {error!r}") from error
+    except Exception as error:  # The file is untrusted and may contain anything.
+        raise BadParameterError(f"{file} is inconsistent: {error!r}") from error
 
 
 async def read_description(place: Place, key: str) -> Moment:
-    """What an export, or a backup, of one collection holds. BadParameterError."""
+    """Read the manifest of an export or single-collection backup. Raises BadParameterError if it is invalid."""
     key = place.folder + key
     with blaming(key):
         found = await place.objects.stat(key)
         if found is not None and found.size_bytes > DESCRIPTION_BYTES_MAX:
-            raise BadParameterError(f"{key} has {found.size_bytes} bytes; {DESCRIPTION_BYTES_MAX} are read")
+            raise BadParameterError(f"{key} has {found.size_bytes} bytes; the limit is {DESCRIPTION_BYTES_MAX}")
         moment = decode_moment(await place.objects.get(key), key)
     if len(moment.collections) != 1:
-        raise BadParameterError(
-            f"{key} holds {len(moment.collections)} collections: `elanus restore` brings those back"
-        )
+        raise BadParameterError(f"{key} holds {len(moment.collections)} collections; restore it with `elanus restore`")
     if not all(map(is_key, moment.files)):
-        raise BadParameterError(f"{key} names files that there cannot be")
+        raise BadParameterError(f"{key} lists invalid file keys")
     return moment

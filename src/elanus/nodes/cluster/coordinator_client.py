@@ -1,15 +1,16 @@
-"""A client of whichever coordinator is active.
+"""A client that routes calls to the active coordinator.
 
-The election record holds its address, which is kept until a call fails. Then the record is read again, and the call is
-repeated for a limited time, if that is safe:
+The election record holds the coordinator's address, which is cached until a call fails. The client then rereads the
+record and retries the call until a deadline, if that is safe:
 
-1. After an `UnavailableError` nothing was done, because a standby was asked or the process is gone. Every call may be
-   repeated.
-2. After a lost reply, or when the coordinator was replaced during the call, it may have been done, or the successor may
-   still do it. Only calls that `nodes.traits` allows to repeat are repeated; for others the outcome is unknown.
+1. After an `UnavailableError` nothing was done, because the call reached a standby or the process is gone. Every call
+   may be retried.
+2. After a lost reply, or a failover during the call, the call may have taken effect, or the successor may still
+   complete it. Only calls that `nodes.protocols.call_traits` marks as repeatable are retried; for others the outcome is
+   unknown.
 
-A coordinator that is the only one there can be is called directly. It may give its lead up and take it again, which
-takes a moment: `sole_coordinator` lets calls wait for that.
+In a deployment with a single coordinator, it is called directly. It may step down and briefly afterwards regain
+leadership; `sole_coordinator` makes calls wait for that.
 """
 
 from __future__ import annotations
@@ -28,16 +29,16 @@ from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.protocols.transport import Transport
 
 PATIENCE_S: Final = 5.0
-"""Nor are calls repeated for longer whose callers can go on with what they know."""
+"""Default retry deadline. Also the maximum for calls whose callers can fall back on cached data."""
 PAUSE_S: Final = 0.1
 
 
 class NotLeadingError(UnavailableError):
-    """Asked was a coordinator that is not the active one, or no longer. Nothing was done."""
+    """The call reached a coordinator that is not, or is no longer, the leader. Nothing was done."""
 
 
 class _Finder:
-    """Implements `contracts.Coordinator`, call by call."""
+    """Implements `contracts.Coordinator` by forwarding each call to the leader, with retries."""
 
     def __init__(self, clock: Clock, meta: MetaStore, transport: Transport, patience_s: float) -> None:
         self._clock = clock
@@ -80,12 +81,12 @@ class _Finder:
 def active_coordinator(
     clock: Clock, meta: MetaStore, transport: Transport, patience_s: float = PATIENCE_S
 ) -> Coordinator:
-    """A client that always finds the active coordinator. See the module's head."""
+    """Return a client that follows the active coordinator across failovers."""
     return cast("Coordinator", _Finder(clock, meta, transport, patience_s))
 
 
 class _Sole:
-    """Implements `contracts.Coordinator`, each call when it is first made."""
+    """Implements `contracts.Coordinator`; each method's retry wrapper is created on first use."""
 
     def __init__(self, clock: Clock, coordinator: Coordinator) -> None:
         self._clock = clock
@@ -109,5 +110,5 @@ class _Sole:
 
 
 def sole_coordinator(clock: Clock, coordinator: Coordinator) -> Coordinator:
-    """The only coordinator there can be, for its callers. See the module's head."""
+    """Wrap a deployment's only coordinator so that calls wait while it regains leadership."""
     return cast("Coordinator", _Sole(clock, coordinator))

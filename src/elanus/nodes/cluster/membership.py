@@ -1,11 +1,10 @@
-"""Which nodes there are: each announces itself in the meta store under a lease, and every process follows the list.
+"""Cluster membership: each node registers in the meta store under a lease, and every process watches the list.
 
-When a node's lease ends, others take over its work. The node itself may still be running, so a lease never guards data:
-terms do. The node announces itself again as soon as it can, under the same id, because what it has in memory is still
-of use. Only a coordinator stops when its lease ends, since it may no longer be the elected one
-(`coordinator.election`).
+When a node's lease expires, other nodes take over its work. The node may still be running, so leases never protect
+data; terms do. The node registers again as soon as it can, under the same id, because its in-memory state is still
+useful. Only a coordinator stops when its lease expires, since it may no longer be the leader (`coordinator.election`).
 
-A process gets a new id at each start, from a counter in the meta store, so an id never stands for two processes.
+A process gets a new id from a counter in the meta store at each start, so two processes never share an id.
 """
 
 from __future__ import annotations
@@ -35,30 +34,32 @@ RETRY_S: Final = 0.5
 ID_ATTEMPTS_MAX: Final = 64
 
 PROTOCOLS: Final[dict[str, type]] = {"streaming": Streaming, "query": Query, "data": Data, "proxy": ProxyCache}
-"""What a node of each role offers to others."""
+"""The RPC protocol that each role serves."""
 
 
 class Changes:
-    """Tells whoever asked to be told."""
+    """Notifies subscribers of changes."""
 
     def __init__(self) -> None:
         self._told: list[Callable[[], None]] = []
 
     def subscribe(self, tell: Callable[[], None]) -> Callable[[], None]:
-        """Call `tell` at every change from now on; returns the way out."""
+        """Call `tell` on every later change. Return a function that unsubscribes."""
         self._told.append(tell)
         return lambda: self._told.remove(tell)
 
     def notify(self) -> None:
-        """Something has changed."""
+        """Call every subscriber."""
         for tell in tuple(self._told):
             tell()
 
 
 @dataclass(frozen=True, slots=True)
 class Peers:
-    """The nodes that are there now, by id: live views, which change between awaits. `draining`: ids of nodes that want
-    to leave. `changes` tells when any of this has changed."""
+    """The current nodes by id, as live views that may change at any await.
+
+    `draining` holds the ids of nodes that want to leave. `changes` notifies of any update.
+    """
 
     streaming: Mapping[int, Streaming] = field(default_factory=dict)
     query: Mapping[int, Query] = field(default_factory=dict)
@@ -69,12 +70,11 @@ class Peers:
     changes: Changes = field(default_factory=Changes)
 
     def lasting(self, nodes: Mapping[int, object]) -> list[int]:
-        """Ids of those that are not about to leave, sorted."""
+        """Return the sorted ids of the nodes that are not draining."""
         return sorted(node_id for node_id in nodes if node_id not in self.draining)
 
     async def while_there(self, tasks: Tasks, node_id: int, call: Coroutine[Any, Any, T]) -> T:
-        """The outcome of a call to a node. ReplyLostError when the node leaves before it is known: it may sleep, and
-        would keep its caller waiting."""
+        """Await a call to a node. Raises ReplyLostError if the node leaves first, so a paused node cannot block it."""
         outcome: asyncio.Future[T] = open_outcome()
 
         def look() -> None:
@@ -112,7 +112,7 @@ class Membership:
         )
 
     async def start(self) -> None:
-        """Follow the list from now on; returns when it was read."""
+        """Start watching the node list, and return once it has been read."""
         self._runtime.tasks.spawn(self._follow(), name="follow nodes")
         await self._listed.wait()
 
@@ -156,7 +156,7 @@ def _id_of(key: str) -> int:
 
 
 class Registration:
-    """A node's announcement, kept up while the process lives."""
+    """A node's membership record, whose lease is renewed for the life of the process."""
 
     def __init__(self, runtime: Runtime, meta: MetaStore, record: NodeRecord, lease_s: float = LEASE_S) -> None:
         self._runtime = runtime
@@ -167,17 +167,17 @@ class Registration:
         self.record = record
 
     async def start(self) -> None:
-        """Announce the node; retried until the meta store takes it."""
+        """Register the node, retrying until the meta store accepts the record."""
         await self._announce()
         self._keeping.start()
 
     async def drain(self) -> None:
-        """Say that the node wants to leave."""
+        """Mark the node as draining."""
         self.record = msgspec.structs.replace(self.record, draining=True)
         await self._announce()
 
     async def end(self) -> None:
-        """Leave at once, if the meta store can be told; otherwise when the lease has ended."""
+        """Deregister now if the meta store is reachable; otherwise the record expires with its lease."""
         await self._keeping.stop()
         with if_possible():
             await self._meta.revoke(self._lease)
@@ -191,10 +191,12 @@ class Registration:
             await self._announce()
 
     async def _announce(self) -> None:
-        """Put the record under a fresh lease, in place of what stands there now.
+        """Write the record under a new lease, replacing the current one.
 
-        Story: an attempt of unknown outcome lands after the next one has succeeded, and puts the record back under its
-        own lease, which nobody keeps. Hence the compare: of attempts that saw the same, one lands."""
+        An attempt with unknown outcome could commit after a later attempt has succeeded, and attach the record to a
+        lease that is never renewed. The compare prevents this: of attempts that read the same revision, only one
+        commits.
+        """
         key = self.record.key
         while True:
             try:
@@ -212,7 +214,7 @@ class Registration:
 
 
 async def draw_node_id(runtime: Runtime, meta: MetaStore) -> int:
-    """An id that no node ever had. UnavailableError when the meta store cannot be asked."""
+    """Allocate a node id that was never used. Raises UnavailableError if the meta store is unreachable."""
     for _ in range(ID_ATTEMPTS_MAX):
         old = await fetch(meta, NodeIdBound, NODE_ID_BOUND)
         drawn = NodeIdBound(value=1 if old is None else old.record.value + 1)
@@ -224,4 +226,4 @@ async def draw_node_id(runtime: Runtime, meta: MetaStore) -> int:
             await runtime.clock.sleep(RETRY_S * runtime.random.uniform())
             continue
         return drawn.value
-    raise UnavailableError("no node id could be drawn")
+    raise UnavailableError("could not allocate a node id")

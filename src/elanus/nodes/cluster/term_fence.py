@@ -1,5 +1,5 @@
-"""Refuses commands of a coordinator that was replaced: each command carries its sender's term, and every node remembers
-the highest that it has seen."""
+"""Fences former coordinators: each command carries its sender's term, and a node rejects terms below the
+highest seen."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from elanus.base.errors import FencedError
 
 
 class HighestTerm:
-    """Kept by every node for as long as it lives."""
+    """The highest coordinator term that a node has seen since it started."""
 
     def __init__(self) -> None:
         self._highest = 0
 
     def accept(self, term: int) -> None:
-        """Take note of a command's term; 0 is no coordinator's. FencedError if a higher one was seen."""
+        """Record a command's term (0: not from a coordinator). Raises FencedError if a higher term was seen."""
         if term and term < self._highest:
             raise FencedError(f"coordinator term {term} was superseded by {self._highest}")
         self._highest = max(self._highest, term)

@@ -1,7 +1,7 @@
-"""The coordinator: DDL, identity, time, and the placement of channels, segments and background tasks.
+"""The coordinator: DDL, ids, timestamps, and the placement of channels, segments and background tasks.
 
-Exactly one is active. It is elected by creating one key under a lease; the key's create revision is its term, and every
-transaction it runs compares that revision, so that a deposed one changes nothing. What it knows beyond the meta store
-(where segments are loaded, how far a build is) is rebuilt by its loops, which compare wanted with seen and do the
-missing steps, each of which may be repeated.
+Exactly one coordinator is active. It wins the election by creating one key under a lease. The key's create revision is
+its term, and each of its transactions compares that revision, so a former leader cannot change anything. State outside
+the meta store (where segments are loaded, build progress) is rebuilt by reconciliation loops, which compare desired
+with observed state and run the missing idempotent steps.
 """

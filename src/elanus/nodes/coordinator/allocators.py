@@ -1,7 +1,7 @@
-"""Timestamps and ids: never handed out twice, across restarts and clock steps.
+"""Timestamp and id allocators. Values are unique across restarts and clock steps.
 
-Both keep a bound in the meta store above everything handed out and move it ahead, under the election, before they hand
-out more. A successor starts at the bound.
+Each allocator stores an upper bound on its allocations in the meta store, and raises it in a leader-guarded transaction
+before allocating beyond it. The next leader starts at the bound.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ID_BLOCK: Final = 1 << 16
 
 
 class TimestampOracle:
-    """Windows of timestamps that begin at the clock's time and end a little ahead of it."""
+    """Allocates timestamp windows that start at the current time and extend slightly into the future."""
 
     def __init__(self, meta: MetaStore, clock: Clock, guard: Compare) -> None:
         self._meta = meta
@@ -32,13 +32,15 @@ class TimestampOracle:
         self._lock = asyncio.Lock()
 
     async def start(self) -> None:
-        """Read the bound of the predecessors."""
+        """Load the bound stored by earlier leaders."""
         stored = await fetch(self._meta, TimestampBound, TIMESTAMP_BOUND)
         self._floor = self._bound = 0 if stored is None else stored.record.value
 
     async def window(self) -> Range:
-        """Timestamps that a channel's owner may give to records. If the clock is set back, windows go on from the last
-        one: an owner could not use lower timestamps than those it has given."""
+        """Return a range of timestamps that a channel owner may assign to records.
+
+        If the clock steps back, windows continue from the last one, because an owner's timestamps must not decrease.
+        """
         first = self._floor = max(compose(self._clock.now_ms()), self._floor)
         end = compose(physical_ms(first) + TIMESTAMP_WINDOW_MS)
         if end > self._bound:
@@ -47,13 +49,13 @@ class TimestampOracle:
         return Range(first, end)
 
     async def next(self) -> int:
-        """One timestamp above all given out here before."""
+        """Return a timestamp above all that this oracle has issued."""
         window = await self.window()
         self._floor = max(window.first, self._floor) + 1
         return self._floor
 
     async def go_on_above(self, timestamp: int) -> int:
-        """One timestamp above this one, too, as are all later ones."""
+        """Advance the oracle past `timestamp` and return the next timestamp."""
         self._floor = max(self._floor, timestamp)
         return await self.next()
 
@@ -66,7 +68,7 @@ class TimestampOracle:
 
 
 class IdAllocator:
-    """Blocks of ids. The first ever is derived from the clock, as Milvus's are: none looks like a user's."""
+    """Allocates ids in blocks. As in Milvus, the first id derives from the clock, so ids do not resemble user keys."""
 
     def __init__(self, meta: MetaStore, clock: Clock, guard: Compare) -> None:
         self._meta = meta
@@ -76,7 +78,7 @@ class IdAllocator:
         self._lock = asyncio.Lock()
 
     async def allocate(self, count: int) -> Range:
-        """`count` fresh ids, consecutive."""
+        """Return `count` consecutive unused ids."""
         async with self._lock:
             if self._free.end - self._free.first < count:
                 await self._extend(count)

@@ -1,4 +1,4 @@
-"""What every part of a coordinator is given: the runtime, the stores, and the right under which it writes."""
+"""The dependencies shared by all parts of a coordinator: runtime, stores and fencing token."""
 
 from __future__ import annotations
 
@@ -18,8 +18,11 @@ NOT_ELECTED: Final = coordinator_of_lead(0)
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorContext:
-    """Of one coordinator process. `places`: where snapshots may go and come from. `right`: under which it writes files
-    while it is the active coordinator, as their names tell; `NOT_ELECTED` before."""
+    """The context of one coordinator process.
+
+    `places`: the locations allowed for snapshot export and import. `right`: the fencing token in the names of files
+    that it writes as leader; `NOT_ELECTED` until then.
+    """
 
     node_id: int
     runtime: Runtime
@@ -32,9 +35,9 @@ class CoordinatorContext:
 
     @property
     def manifests(self) -> Manifests:
-        """Reads and commits of shard manifests."""
+        """Reads and commits shard manifests."""
         return Manifests(self.runtime, self.meta, self.objects, self.right, self.recent_heads)
 
     def token(self) -> str:
-        """A fresh token for files that this coordinator may commit."""
+        """Return a unique file name token for files that this coordinator may commit."""
         return self.right.token(self.runtime.random.token())

@@ -1,12 +1,12 @@
-"""Which coordinator is active: an election key under a lease, won by whoever creates it.
+"""Leader election: the coordinator that creates the election key, under a lease, becomes active.
 
-The key's create revision is the winner's term. Every meta transaction of a coordinator compares it, so one that was
-replaced changes nothing; every call it makes carries the term, and receivers refuse lower ones than the highest they
-have seen. The lease only says when the others may try. A coordinator that loses its lease, or is refused because a
-newer one exists, ends all its tasks and becomes a candidate again.
+The key's create revision is the winner's term. Every meta store transaction of a coordinator compares it, so a former
+leader cannot change anything. Every call carries the term, and receivers reject terms below the highest they have seen.
+The lease only determines when other candidates may try. A coordinator that loses its lease, or is rejected because of a
+newer term, cancels all its tasks and becomes a candidate again.
 
-A store that one process owns needs no lease: whoever opens it has won. It may still give the lead up, to read the
-catalog anew, and takes it again at once (`SoleLead`).
+A store owned by a single process needs no lease: the process that opens it is the leader. It may still step down to
+reload the catalog, and then resumes leadership immediately (`SoleLead`).
 """
 
 from __future__ import annotations
@@ -33,8 +33,10 @@ RETRY_S: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A process that wants to be the active coordinator. `lease_s` 0: it is the only one there can be. `has_led`: it
-    was, and the nodes go on with what they were told then."""
+    """A process that stands for election.
+
+    `lease_s` is 0 for a sole coordinator. `has_led`: it was the leader before, and the nodes retain that term's state.
+    """
 
     context: CoordinatorContext
     address: str = ""
@@ -43,8 +45,10 @@ class Candidate:
 
 
 class Lead:
-    """One time as the active coordinator, from the attempt to be elected to its end. Nodes know it by its `term`, which
-    comes with every call; files by a number of its own."""
+    """One period of leadership, from the candidacy to stepping down.
+
+    Nodes identify it by its `term`, which every call carries; file names use a separate number.
+    """
 
     def __init__(self, candidate: Candidate) -> None:
         self._candidate = candidate
@@ -53,16 +57,15 @@ class Lead:
         self._scope = TaskScope(candidate.context.runtime.tasks, self.lose)
         self.term = 0
         self.context = replace(candidate.context, runtime=replace(candidate.context.runtime, tasks=self._scope))
-        """For the elected coordinator. Tasks started through it end with the lead, whose number is in `right` and so
-        in the names of the files that it writes."""
+        """The leader's context. Its tasks end with the leadership; its `right` holds the number used in file names."""
 
     @property
     def is_renewed(self) -> bool:
-        """Whether nodes go on with what an earlier lead of this process has told them."""
+        """Whether the nodes retain state from an earlier leadership of this process."""
         return self._candidate.has_led
 
     async def win(self) -> None:
-        """Wait while another coordinator is active, then be elected."""
+        """Wait until this candidate is elected."""
         context = self._candidate.context
         if not self._candidate.lease_s:
             await context.meta.transact((), (Delete(ELECTION),))
@@ -82,22 +85,24 @@ class Lead:
             Loop(self.context.runtime, "election lease", self._keep, Pace(every_s, every_s / 4, every_s)).start()
 
     async def _try(self) -> int:
-        """One attempt: the term, or 0 while another coordinator is active."""
+        """Try once to win the election. Return the term, or 0 if another coordinator is active."""
         candidate = self._candidate
         meta = candidate.context.meta
         if candidate.lease_s and not self._lease:
             self._lease = await meta.grant(candidate.lease_s)
         elif self._lease:
             await meta.keep_alive(self._lease)
-        elif not candidate.lease_s:  # An attempt that failed later may have left its own record.
+        elif not candidate.lease_s:  # An earlier, failed attempt may have left its own record.
             await meta.transact((), (Delete(ELECTION),))
         candidacy = create(Election(node_id=candidate.context.node_id, address=candidate.address), self._lease)
         outcome = await meta.transact(candidacy.compares, candidacy.operations)
         return outcome.revision if outcome.succeeded else 0
 
     async def _take(self, term: int) -> None:
-        """Give the lead a number, for the names of files. Numbers rise for as long as the store exists; election
-        terms begin anew where it is moved to another etcd."""
+        """Allocate this leadership's number for file names.
+
+        Numbers increase for the life of the store, whereas election terms restart when it moves to another etcd.
+        """
         context = self.context
         number = (await IdAllocator(context.meta, context.runtime.clock, elected(term)).allocate(1)).first
         self.context = replace(context, right=coordinator_of_lead(number), recent_heads=RecentHeads())
@@ -110,15 +115,15 @@ class Lead:
             self.lose()
 
     def lose(self) -> None:
-        """Note that another coordinator may be active from now on."""
+        """Signal that another coordinator may now be the leader."""
         self._lost.set()
 
     async def wait_lost(self) -> None:
-        """Return once `lose` was called."""
+        """Wait until `lose` is called."""
         await self._lost.wait()
 
     async def leave(self) -> None:
-        """End all tasks; let another be elected at once, if the meta store can be told."""
+        """Cancel all tasks and, if the meta store is reachable, revoke the lease so that failover is immediate."""
         await self._scope.end()
         if self._lease:
             with if_possible():
@@ -126,24 +131,23 @@ class Lead:
 
 
 class ElectedRole(Protocol):
-    """What is switched on and off with being the active coordinator."""
+    """A component that is active only while this coordinator is the leader."""
 
     async def take_over(self, lead: Lead) -> None:
-        """Begin to answer calls and to look after the cluster."""
+        """Start serving calls and managing the cluster."""
         ...
 
     def step_down(self) -> None:
-        """Refuse every call."""
+        """Reject all further calls."""
         ...
 
 
 async def stand_for_ever(candidate: Candidate, role: ElectedRole, ended: Callable[[str], None]) -> None:
-    """Be elected, work until another may be active, and begin again, for ever. `ended` is told why each lead
-    ended."""
+    """Loop forever: win the election, then lead until leadership is lost. `ended` receives the reason each time."""
     while True:
         lead = Lead(candidate)
         await lead.win()
-        reasons = ["another may lead"]
+        reasons = ["another coordinator may be the leader"]
 
         async def take_over(lead: Lead = lead, reasons: list[str] = reasons) -> None:
             try:
@@ -165,8 +169,10 @@ async def stand_for_ever(candidate: Candidate, role: ElectedRole, ended: Callabl
 
 
 class SoleLead:
-    """The lead of the only coordinator there can be, from `start` to `leave`; one that is given up is followed by the
-    next. `ended` is told why."""
+    """Keeps a sole coordinator in the lead from `start` to `leave`, re-electing it whenever it steps down.
+
+    `ended` receives the reason for each step-down.
+    """
 
     def __init__(self, candidate: Candidate, role: ElectedRole, ended: Callable[[str], None]) -> None:
         self._candidate = candidate
@@ -176,7 +182,7 @@ class SoleLead:
         self._renewal: Job | None = None
 
     async def start(self) -> None:
-        """Be elected, and return when everything is served; raises what keeps it from that."""
+        """Become the leader and return once everything is served. Startup errors are raised."""
         await self._lead.win()
         await self._role.take_over(self._lead)
         self._renewal = self._candidate.context.runtime.tasks.spawn(self._renew(), name="lead")
@@ -185,11 +191,11 @@ class SoleLead:
         await self._lead.wait_lost()
         self._role.step_down()
         await self._lead.leave()
-        self._ended("the catalog is read anew")
+        self._ended("reloading the catalog")
         await stand_for_ever(replace(self._candidate, has_led=True), self._role, self._ended)
 
     async def leave(self) -> None:
-        """End all tasks of the lead."""
+        """Cancel all leader tasks."""
         if self._renewal is not None:
             self._renewal.cancel()
             await self._renewal.wait()

@@ -1,11 +1,11 @@
-"""Taking a moment: everything that was acknowledged before, and nothing that is written after.
+"""Captures a backup point: every write acknowledged before it, and none written after it.
 
-1. Every channel stamps above the moment's timestamp from now on, which lies above all that any has given.
-2. Every shard's files cover it, which a flush sees to.
-3. The manifests are read as of one revision, so that of an import or a compaction there is all or nothing.
+1. The backup timestamp is chosen above every timestamp issued so far, and every channel advances past it.
+2. Every shard is flushed until its files cover that timestamp.
+3. The manifests are read at one meta store revision, so each import or compaction is included whole or not at all.
 
-Meanwhile nothing is defined and no file deleted. Writes and reads go on. Where deleted rows are kept for hardly any
-time, a merge may purge some that the moment still sees: then it has to be taken again.
+DDL and file deletion are blocked meanwhile; reads and writes continue. If deleted rows are retained only very briefly,
+a compaction may purge rows that the backup point still sees, and the capture must be retried.
 """
 
 from __future__ import annotations
@@ -41,26 +41,26 @@ T = TypeVar("T")
 
 SHARDS_AT_ONCE: Final = 64
 FLUSH_S_MAX: Final = 600.0
-"""Of all that was written so far, while everything goes on."""
+"""Timeout of the initial flush, which blocks nothing."""
 TAKE_S_MAX: Final = 60.0
-"""Of what was written meanwhile, while nothing is defined."""
+"""Timeout of the capture and its final flush, which block DDL."""
 POLL_S: Final = 0.02
 POLL_S_MAX: Final = 0.5
 
 
 async def flush_before(leader: Leader, collections: Sequence[Collection]) -> None:
-    """Have most of the work done before definitions have to wait for it."""
+    """Flush most of the data in advance, so that the capture blocks DDL only briefly."""
     await _in_time(leader, FLUSH_S_MAX, _flush(leader, collections, await leader.oracle.next()))
 
 
 def collections_of(leader: Leader) -> list[Collection]:
-    """All that there are."""
+    """Return all collections in the CREATED state."""
     records = (one.record for one in leader.catalog.collections.values())
     return [record for record in records if record.state is CollectionState.CREATED]
 
 
 async def take(leader: Leader, collections: Sequence[Collection], snapshot: KeptSnapshot | None = None) -> KeptMoment:
-    """See the module's head. The caller sees to it that nothing is defined."""
+    """Capture a backup point and pin its files. The caller must hold the DDL lock."""
     moment_id = (await leader.ids.allocate(1)).first
     with leader.collector.resting():
         moment = await _in_time(leader, TAKE_S_MAX, _taken(leader, collections))
@@ -72,7 +72,7 @@ async def _in_time(leader: Leader, seconds: float, steps: Coroutine[Any, Any, T]
         return await leader.context.runtime.tasks.timeout(seconds, steps)
     except TimeoutError:
         raise UnavailableError(
-            f"what was written could not be flushed within {seconds:.0f} s: see whether the disk is full, and try again"
+            f"the flush did not finish within {seconds:.0f} s; check whether the disk is full, and try again"
         ) from None
 
 
@@ -92,8 +92,10 @@ async def _taken(leader: Leader, collections: Sequence[Collection]) -> Moment:
 
 
 async def _pass(leader: Leader) -> int:
-    """A timestamp above that of every write so far, and below that of every write from now on. It is the last of its
-    millisecond: within one, channels count for themselves."""
+    """Return a timestamp above every past write and below every future write.
+
+    It is the last timestamp of its millisecond, because channels count independently within a millisecond.
+    """
 
     async def ask(timestamp: int) -> list[int]:
         def passed(pchannel: str) -> Awaitable[int]:
@@ -108,7 +110,7 @@ async def _pass(leader: Leader) -> int:
 
 
 async def _flush(leader: Leader, collections: Sequence[Collection], timestamp: int) -> None:
-    """Return when the files of every shard cover the timestamp."""
+    """Flush until every shard's files cover the timestamp."""
     vchannels = [vchannel for one in collections for vchannel in one.vchannels]
     for start in range(0, len(vchannels), SHARDS_AT_ONCE):
         await gather_all([_flush_shard(leader, one, timestamp) for one in vchannels[start : start + SHARDS_AT_ONCE]])
@@ -131,7 +133,7 @@ async def _collection(
     load = leader.catalog.loads.get(collection.collection_id)
     manifests = [await leader.context.manifests.named(pointers[vchannel]) for vchannel in collection.vchannels]
     if any(manifest.readable_from > timestamp for manifest in manifests):
-        raise UnavailableError(f"{collection.name}: a merge has purged rows that were there: take the moment again")
+        raise UnavailableError(f"{collection.name}: a compaction purged rows that the backup point needs; try again")
     return CollectionMoment(
         database=leader.catalog.database_name(collection.database_id),
         collection=collection,

@@ -1,11 +1,10 @@
-"""Files that are kept though no manifest names them, or not yet: those of a moment, for whoever copies them, and those
-that were brought for a restore, until it is finished.
+"""Pins the files of running backups and restores so that garbage collection skips them.
 
-A record in the meta store says so, and until when. It is renewed while somebody asks for it, and outlives coordinators.
-One that nobody has renewed is ended: the collector may have the files of the moment, and those of the restore, whose
-collections will never be, are deleted. Their ids are marked as dropped, so that what is written late goes, too.
+Each pin is a meta store record with an expiry time. It survives failover, and is renewed as long as the client keeps
+asking. When a backup's pin expires, the collector may delete its files. When a restore's pin expires, the files
+uploaded for it are deleted, and its collection ids are marked as dropped so that late writes are collected too.
 
-A restore that is being finished is no longer ended by time: its intent stands, and is carried to its end.
+A restore that has begun to commit no longer expires: its DDL intent is stored and runs to completion.
 """
 
 from __future__ import annotations
@@ -45,12 +44,12 @@ from elanus.objects.store import ObjectNotFoundError
 
 KEPT_MS: Final = int(1000 * KEPT_S)
 JOB_KEPT_MS: Final = 3 * 3600 * 1000
-"""So long a job that is over can be asked about."""
+"""How long the status of a finished job stays available."""
 LOOK_S: Final = 60.0
 
 
 class Keeping:
-    """See the module's head."""
+    """Stores, renews and expires the pins of backup points and restores."""
 
     def __init__(
         self,
@@ -60,7 +59,7 @@ class Keeping:
         definitions: DefinitionLog,
         mark: Callable[[int], None],
     ) -> None:
-        """`mark` has a collection's files looked at."""
+        """`mark` schedules garbage collection for a collection."""
         self._context = context
         self._meta = context.meta
         self._guard = guard
@@ -70,13 +69,12 @@ class Keeping:
         self._loop = Loop(context.runtime, "keeping of files", self.end_old, Pace(LOOK_S), context.events)
 
     async def start(self) -> None:
-        """Keep from the collector what earlier leads have promised to keep, and end what is old. Before anything is
-        collected."""
+        """Reload the pins of earlier leaders and start expiring old ones. Must run before any garbage collection."""
         for stored in await fetch_all(self._meta, MomentRecord, MOMENTS):
             file = stored.record.file
             try:
                 data = await read_verified(self._context.runtime, self._context.objects, file)
-            except ObjectNotFoundError:  # Whoever took it died before it was whole.
+            except ObjectNotFoundError:  # Its writer crashed before storing the file.
                 await run(self._meta, remove(stored), (self._guard,))
                 continue
             self._collector.keep(stored.record.moment_id, file.key, decode_moment(data, file.key).files)
@@ -87,9 +85,9 @@ class Keeping:
     def _later_ms(self) -> int:
         return self._context.runtime.clock.now_ms() + KEPT_MS
 
-    # --- moments ----------------------------------------------------------------------------------------------------
+    # --- backup points ----------------------------------------------------------------------------------------------
     async def keep(self, moment_id: int, moment: Moment, snapshot: KeptSnapshot | None = None) -> KeptMoment:
-        """Store the moment, and keep its files from now on; a snapshot's until it is dropped."""
+        """Store the backup manifest and pin its files. A snapshot's files stay pinned until it is dropped."""
         context, data = self._context, encode_moment(moment)
         key = paths.moment(moment_id, context.runtime.random.token())
         file = FileRef(key, len(data), checksum(data))
@@ -102,32 +100,32 @@ class Keeping:
         try:
             await context.objects.put(key, data)
         except ElanusError:
-            with if_possible():  # Else the next lead ends it, as it is not whole.
+            with if_possible():  # Otherwise the next leader removes the incomplete record.
                 await self.end_moment(moment_id)
             raise
         return KeptMoment(moment_id, file)
 
     async def renew_moment(self, moment_id: int) -> None:
-        """Somebody has asked for it. LetGoError."""
+        """Extend a backup point's pin. Raises LetGoError if it has expired."""
         stored = await fetch(self._meta, MomentRecord, moment_key(moment_id))
         if stored is None:
-            raise LetGoError("the moment that was taken for this backup is kept no longer: begin again")
+            raise LetGoError("the backup expired because it was idle too long; begin again")
         if stored.record.kept_until_ms < self._later_ms() - KEPT_MS // 2:
             later = msgspec.structs.replace(stored.record, kept_until_ms=self._later_ms())
             await run(self._meta, replace(stored, later), (self._guard,))
 
     async def snapshots(self) -> list[Stored[MomentRecord]]:
-        """The moments that are snapshots, the oldest first."""
+        """Return the backup points that are snapshots, oldest first."""
         found = await fetch_all(self._meta, MomentRecord, MOMENTS)
         return [stored for stored in found if stored.record.snapshot is not None]
 
     async def change_snapshot(self, stored: Stored[MomentRecord], snapshot: KeptSnapshot) -> None:
-        """Store what has changed of it. ConflictError."""
+        """Update a snapshot's record. Raises ConflictError if it was changed concurrently."""
         changed = msgspec.structs.replace(stored.record, snapshot=snapshot)
         await run(self._meta, await self._definitions.logged(replace(stored, changed)), (self._guard,))
 
     async def end_moment(self, moment_id: int) -> None:
-        """Let its files go."""
+        """Delete a backup point and unpin its files."""
         stored = await fetch(self._meta, MomentRecord, moment_key(moment_id))
         if stored is not None:
             await self._end_moment(stored)
@@ -142,7 +140,10 @@ class Keeping:
     async def expect(
         self, restore_id: int, collection_ids: tuple[int, ...], job: SnapshotRestore | None = None
     ) -> None:
-        """Files of these collections will come; those of a job from the coordinator itself."""
+        """Register a restore, pinning the files to be uploaded for its collections.
+
+        With `job`, this node copies them.
+        """
         record = RestoreRecord(
             restore_id=restore_id,
             collection_ids=collection_ids,
@@ -154,14 +155,14 @@ class Keeping:
         self._collector.expect(_plan_of(record), collection_ids)
 
     async def restore(self, restore_id: int) -> Stored[RestoreRecord]:
-        """The record of a restore. LetGoError."""
+        """Return a restore's record. Raises LetGoError if it has expired or was aborted."""
         stored = await fetch(self._meta, RestoreRecord, restore_key(restore_id))
         if stored is None or stored.record.state is RestoreState.GIVEN_UP:
-            raise LetGoError("this restore was given up, as nothing came for it: begin again")
+            raise LetGoError("the restore expired because nothing arrived for it in time; begin again")
         return stored
 
     async def renew_restore(self, restore_id: int) -> tuple[int, ...]:
-        """Somebody is at it; the collections that are to come. LetGoError."""
+        """Extend a restore's pin and return its collection ids. Raises LetGoError if it has expired."""
         stored = await self.restore(restore_id)
         record = stored.record
         if record.state is RestoreState.EXPECTED and record.kept_until_ms < self._later_ms() - KEPT_MS // 2:
@@ -170,19 +171,21 @@ class Keeping:
         return record.collection_ids
 
     async def jobs(self) -> list[RestoreRecord]:
-        """The restores that are jobs, the oldest first."""
+        """Return the snapshot restore jobs, oldest first."""
         found = await fetch_all(self._meta, RestoreRecord, RESTORES)
         return [stored.record for stored in found if stored.record.job is not None]
 
     async def end_restore(self, restore_id: int, reason: str = "") -> None:
-        """Nobody will finish it."""
+        """Abort a restore that has not begun to commit."""
         stored = await fetch(self._meta, RestoreRecord, restore_key(restore_id))
         if stored is not None and stored.record.state is RestoreState.EXPECTED:
             await self._end_restore(stored, reason)
 
     async def _end_restore(self, stored: Stored[RestoreRecord], reason: str = "") -> None:
-        """Delete all that was brought for nothing, and the record; that of a job stays for a while, to be asked about.
-        Nobody can finish what is given up."""
+        """Delete a restore's uncommitted files and its record. An aborted restore can no longer commit.
+
+        A job's record is retained for a while, for status queries.
+        """
         record, objects = stored.record, self._context.objects
         if record.state is RestoreState.EXPECTED:
             given_up = ended(record, RestoreState.GIVEN_UP, self._context.runtime.clock.now_ms(), reason)
@@ -197,9 +200,9 @@ class Keeping:
         if record.job is None or record.state is not RestoreState.EXPECTED:
             await run(self._meta, Transaction((), (Delete(record.key),)), (self._guard,))
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- expiry -----------------------------------------------------------------------------------------------------
     async def end_old(self) -> None:
-        """End what nobody has asked for in time."""
+        """End the backups and restores whose pins have expired."""
         now_ms = self._context.runtime.clock.now_ms()
         for moment in await fetch_all(self._meta, MomentRecord, MOMENTS):
             if moment.record.snapshot is None and moment.record.kept_until_ms < now_ms:
@@ -213,12 +216,12 @@ class Keeping:
 
 
 def _plan_of(record: RestoreRecord) -> str:
-    """The file that says what the restore makes, once that is decided."""
+    """Return the key of the file that describes the restore's collections once it commits."""
     return paths.restoration(record.restore_id, record.token)
 
 
 def ended(record: RestoreRecord, state: RestoreState, now_ms: int, reason: str = "") -> RestoreRecord:
-    """The record of a restore that is over; it is kept a little longer, for whoever asks what came of it."""
+    """Return the record of an ended restore, which is retained briefly for status queries."""
     job = record.job
     if job is not None:
         job = msgspec.structs.replace(job, ended_ms=now_ms, reason=reason[:REASON_LENGTH_MAX])
@@ -227,7 +230,7 @@ def ended(record: RestoreRecord, state: RestoreState, now_ms: int, reason: str =
 
 
 def _is_old(record: RestoreRecord, now_ms: int) -> bool:
-    """Whether a restore is to be ended, or forgotten. Jobs go on until they are over."""
+    """Return whether a restore has expired. Running jobs and committing restores never expire."""
     is_carried = record.state is RestoreState.FINISHING or (
         record.job is not None and record.state is RestoreState.EXPECTED
     )

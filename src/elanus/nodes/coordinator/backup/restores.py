@@ -1,5 +1,7 @@
-"""Restores, before they are decided: names are looked at, files are counted, and what is missing in what was asked for
-is filled in. From then on an intent carries them to their end (`ddl`)."""
+"""Validates and prepares restores: checks names and files, and fills in what the request leaves out.
+
+A DDL intent then commits the restore (`metadata.ddl`).
+"""
 
 from __future__ import annotations
 
@@ -29,13 +31,13 @@ from elanus.objects.store import is_key
 from elanus.rows.names import name_fault
 
 AHEAD_MS_MAX: Final = 3_600_000
-"""By so much the clock of a backup's store may have been ahead of this one's."""
+"""Maximum lead of a backup's timestamp over this server's clock."""
 FILES_AT_ONCE: Final = 64
 ID_COUNT_MAX: Final = 100_000_000
 
 
 def new_vchannels(pchannels: tuple[str, ...], collection_id: int, shard_count: int) -> tuple[str, ...]:
-    """The shards of a new collection, spread over the channels."""
+    """Return a new collection's vchannel names, spread round-robin over the pchannels."""
     return tuple(
         vchannel_name(pchannels[(collection_id + shard) % len(pchannels)], collection_id, shard)
         for shard in range(shard_count)
@@ -43,7 +45,7 @@ def new_vchannels(pchannels: tuple[str, ...], collection_id: int, shard_count: i
 
 
 async def draft(leader: Leader, request: RestoreRequest, job: SnapshotRestore | None = None) -> RestoreDraft:
-    """Ids and channels for what is to come; a `job` notes them. RequestError when a name is taken."""
+    """Reserve ids and channels for a restore, recording them in `job`. Raises RequestError if a name is taken."""
     check_names(leader, [(one.database, one.name) for one in request.collections])
     check_counts(request)
     count = len(request.collections)
@@ -60,17 +62,16 @@ async def draft(leader: Leader, request: RestoreRequest, job: SnapshotRestore | 
 
 
 def check_counts(request: RestoreRequest) -> None:
-    """BadParameterError for what there cannot be."""
+    """Raise BadParameterError if the id count or a shard count is out of range."""
     if not 0 <= request.id_count <= ID_COUNT_MAX:
-        raise BadParameterError(f"a restore takes 0 to {ID_COUNT_MAX} ids")
+        raise BadParameterError(f"a restore can reserve 0 to {ID_COUNT_MAX} ids")
     for one in request.collections:
         if not 0 < one.shard_count <= SHARD_COUNT_MAX:
             raise BadParameterError(f"{one.name}: a collection has 1 to {SHARD_COUNT_MAX} shards")
 
 
 def check_names(leader: Leader, wanted: Sequence[tuple[str, str]]) -> None:
-    """RequestError when one of these names, each in its database, is taken, or wanted twice; BadParameterError for one
-    that there cannot be."""
+    """Check (database, name) pairs. Raises RequestError if one is taken or repeated, BadParameterError if invalid."""
     seen: set[tuple[str, str]] = set()
     for database, name in wanted:
         if fault := name_fault("database", database) or name_fault("collection", name):
@@ -79,14 +80,14 @@ def check_names(leader: Leader, wanted: Sequence[tuple[str, str]]) -> None:
         is_taken = home is not None and leader.catalog.find(home.record.database_id, name) is not None
         if is_taken or (database, name) in seen:
             raise RequestError(
-                f"there is a collection or alias {name} in the database {database} already, and nothing was restored: "
-                "choose among the collections, or give them other names"
+                f"there is a collection or alias {name} in the database {database} already, and nothing "
+                "was restored: select other collections or restore them under new names"
             )
         seen.add((database, name))
 
 
 async def check_files(leader: Leader, moment: Moment) -> None:
-    """BadParameterError when a file was not brought."""
+    """Raise BadParameterError if a file was not uploaded or has the wrong size."""
     files = list(moment.files.values())
     for start in range(0, len(files), FILES_AT_ONCE):
         await gather_all([_check_file(leader, file) for file in files[start : start + FILES_AT_ONCE]])
@@ -95,18 +96,18 @@ async def check_files(leader: Leader, moment: Moment) -> None:
 async def _check_file(leader: Leader, file: FileRef) -> None:
     found = await leader.context.objects.stat(file.key) if is_key(file.key) else None
     if found is None or found.size_bytes != file.size_bytes:
-        raise BadParameterError(f"{file.key} was not brought")
+        raise BadParameterError(f"{file.key} was not uploaded")
 
 
-# --- what is to be made ---------------------------------------------------------------------------------------------
+# --- catalog records ------------------------------------------------------------------------------------------------
 async def completed(leader: Leader, record: RestoreRecord, moment: Moment) -> Moment:
-    """The moment as this store has it: databases that are missing, with their ids, and collections in theirs."""
+    """Adapt a backup manifest to this store: list the databases to create, and assign each collection's database."""
     names = [(one.database, one.collection.name) for one in moment.collections]
     check_names(leader, [*names, *((one.database, alias) for one in moment.collections for alias in one.aliases)])
     if len(leader.catalog.collections) + len(names) > COLLECTION_COUNT_MAX:
         raise CollectionLimitError(COLLECTION_COUNT_MAX)
     if physical_ms(moment.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
-        raise BadParameterError("the backup is of a time that has not come yet: set this machine's clock")
+        raise BadParameterError("the backup's timestamp is in the future; check this machine's clock")
     created = await leader.oracle.go_on_above(moment.timestamp)
     databases = await _missing_databases(leader, moment, created)
     known = {name: stored.record.database_id for name, stored in leader.catalog.databases.items()}
@@ -133,7 +134,7 @@ async def _missing_databases(leader: Leader, moment: Moment, created: int) -> tu
 def _completed(
     leader: Leader, record: RestoreRecord, one: CollectionMoment, database_id: int, created: int
 ) -> CollectionMoment:
-    """BadParameterError for what is not as the draft had it."""
+    """Prepare one collection's record. Raises BadParameterError if it does not match the restore's draft."""
     collection = one.collection
     number, vchannels = collection.collection_id, collection.vchannels
     is_drafted = (
@@ -147,7 +148,7 @@ def _completed(
         )
     )
     if not is_drafted:
-        raise BadParameterError(f"{collection.name} is not as this restore was begun")
+        raise BadParameterError(f"{collection.name} does not match what was reserved when this restore began")
     load = one.load
     if load is not None:
         load = LoadRecord(collection_id=number, partition_ids=load.partition_ids, field_ids=load.field_ids)
@@ -163,7 +164,7 @@ def _completed(
 
 
 async def with_access(leader: Leader, moment: Moment) -> Transaction:
-    """What adds the users, roles and grants of the moment to those that are there. Refused where a name is taken."""
+    """Return the transaction that adds the backup's users, roles and grants. Fails if a name is taken."""
     if moment.access is None:
         return Transaction()
     try:

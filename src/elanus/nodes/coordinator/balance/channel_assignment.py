@@ -1,16 +1,17 @@
-"""Owners of pchannels: one keeper per channel compares who should own it with who does, and mends the difference.
+"""Assigns pchannels to streaming nodes. One loop per channel reconciles its actual owner with the planned one.
 
-A channel is given to a node in three steps: its record is written with the next term and the node's id, under the
-election; the node opens the log under that term, which fences every lower one; the proxies are told. The first step
-alone decides: whoever opens under a lower term fails, and an old owner that was told nothing is fenced by the log.
+An assignment has three steps: a leader-guarded transaction writes the channel's record with the next term and the
+node's id; the node opens the WAL under that term, which fences all lower terms; the proxies are notified. The first
+step alone decides ownership: opening under a lower term fails, and the WAL fences a former owner that was never
+notified.
 
-Leases only say whom to replace, and `reach` whom the coordinator cannot speak to. A node that stopped for longer than
-its lease loses its channels and is fenced when it wakes; a node that left and came back under the same id keeps those
-that were not given away meanwhile. A node that lives and has let go of a channel all the same says so when it is asked,
-and gets it back under a new term.
+Leases only indicate which nodes to replace, and `streaming_probe` which ones the coordinator cannot reach. A node
+paused for longer than its lease loses its channels and is fenced when it resumes. A node that rejoins under the same id
+keeps the channels that were not reassigned meanwhile. A live node that has nevertheless released a channel reports this
+when probed, and gets it back under a new term.
 
-A new coordinator adopts owners: it asks each living one to own its channel under the term it has, which changes nothing
-where that is so. A call that will never be answered, because the node died or sleeps, is given up when the node leaves.
+A new leader adopts the existing owners: it assigns each live owner its channel under the current term, which is a no-op
+if the node already holds it. A call to a crashed or paused node is abandoned when the node leaves the cluster.
 """
 
 from __future__ import annotations
@@ -43,8 +44,11 @@ def plan_owners(
     nodes: Sequence[int],
     followers: Mapping[str, Collection[int]] = MappingProxyType({}),
 ) -> dict[str, int]:
-    """Who should own each channel: who owns it now, unless that node is gone or has two more than another. A channel
-    whose owner is gone goes to one who follows it, if there is one."""
+    """Choose each channel's owner.
+
+    The current owner stays unless it has left or holds at least two more channels than another node. An orphaned
+    channel goes to one of its followers, if it has any.
+    """
     if not nodes:
         return {}
     wanted = {name: current[name] for name in names if current.get(name) in nodes}
@@ -69,7 +73,7 @@ def plan_owners(
 def plan_followers(
     owners: Mapping[str, int], copies: Mapping[str, int], current: Mapping[str, Collection[int]], nodes: Sequence[int]
 ) -> dict[str, set[int]]:
-    """Who should follow each channel, so that it has as many delegators as `copies` says, the owner being one."""
+    """Choose each channel's followers so that it has `copies` delegators, including the owner."""
     counts = {node_id: list(owners.values()).count(node_id) for node_id in nodes}
     wanted: dict[str, set[int]] = {}
     for name, owner in sorted(owners.items()):
@@ -84,7 +88,7 @@ def plan_followers(
 
 
 class Channels:
-    """See the module's head."""
+    """Reconciles the owner and the followers of every pchannel."""
 
     def __init__(
         self, context: CoordinatorContext, peers: Peers, term: int, names: tuple[str, ...], adopts: bool
@@ -101,7 +105,7 @@ class Channels:
         self._terms: dict[str, int] = {}
         self._wanted: dict[str, int] = {}
         self._needing_term: set[str] = set()
-        """Channels that are not open before they have a new term: the handle is dead, or a term may be written."""
+        """Channels that need a new term to reopen: the WAL handle has failed, or a newer term may be stored."""
         pace = Pace(retry_s=RETRY_S, retry_s_max=RETRY_S_MAX)
         self._keepers = {
             name: Loop(context.runtime, "owners of channels", partial(self._keep, name), pace, context.events)
@@ -117,58 +121,59 @@ class Channels:
         self._leave: Callable[[], None] | None = None
         self._reach = Reach(context.runtime, peers.streaming, self._ping, lambda: self._plan(self._wanted))
 
-    # --- for others -------------------------------------------------------------------------------------------------
+    # --- public interface -------------------------------------------------------------------------------------------
     def owner_of(self, pchannel: str) -> Streaming:
-        """The streaming node that owns a channel. UnavailableError while nobody does."""
+        """Return the streaming node that owns a channel. Raises UnavailableError if it has no owner."""
         node = self._peers.streaming.get(self.owners.get(pchannel, 0))
         if node is None:
             raise UnavailableError(f"{pchannel} has no owner now")
         return node
 
     def open_term(self, pchannel: str) -> int:
-        """The term under which the channel is open for writes; 0 while it is not, as far as is known here."""
+        """Return the term under which the channel is open for writes, or 0 if it is not known to be open."""
         return self._terms[pchannel] if pchannel in self.owners and pchannel not in self._needing_term else 0
 
     async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
-        """The owner's answer. UnavailableError while nobody owns the channel; ReplyLostError when the owner left."""
+        """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         node_id = self.owners.get(pchannel, 0)
         return await self._peers.while_there(self._context.runtime.tasks, node_id, call(self.owner_of(pchannel)))
 
     def report_failed(self, pchannel: str, term: int) -> None:
-        """The owner's handle of this term is dead: it gets a new term."""
+        """Schedule a new term for a channel whose WAL handle has failed in this term."""
         if self._terms.get(pchannel) == term:
             self._needing_term.add(pchannel)
             self._keepers[pchannel].wake()
 
     def delegators(self, pchannel: str) -> tuple[int, ...]:
-        """The nodes that serve the channel's shards, the owner first; none while nobody owns it."""
+        """Return the nodes that serve the channel's shards, owner first. Empty if it has no owner."""
         owner = self.owners.get(pchannel)
         return () if owner is None else (owner, *sorted(self.followers[pchannel] - {owner}))
 
     async def ask_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
-        """As `ask`, of any streaming node."""
+        """Like `ask`, but call the streaming node with this id."""
         node = self._peers.streaming.get(node_id)
         if node is None:
             raise UnavailableError(f"node {node_id} has left")
         return await self._peers.while_there(self._context.runtime.tasks, node_id, call(node))
 
     def want_copies(self, copies: dict[str, int]) -> None:
-        """How many delegators each channel should have; 1 where nothing is said."""
+        """Set the desired number of delegators per channel (default 1)."""
         if copies != self._copies:
             self._copies = copies
             self._mend_followers()
 
     def lost_follower(self, pchannel: str, node_id: int) -> None:
-        """The node says that it serves the channel no longer."""
+        """Record that a follower has stopped serving the channel."""
         if self.owners.get(pchannel) != node_id:
             self.followers[pchannel].discard(node_id)
             self._mend_followers()
 
     async def start(self, moved: Callable[[str, int], Awaitable[None]], opened: Callable[[str], None]) -> None:
-        """Begin to keep owners, and wait until every channel has one. `moved` is told of each node that serves a
-        channel from now on, or no longer; `opened` of each channel that is open under another term than was known.
+        """Start reconciling and wait until every channel has an owner.
 
-        Where this is the only coordinator there can be, what keeps a channel from being opened is raised."""
+        `moved` is called when a node starts or stops serving a channel, `opened` when a channel opens under a new term.
+        With a sole coordinator, an error in opening a channel is raised.
+        """
         self._moved, self._opened = moved, opened
         current = {}
         for name in self.names:
@@ -187,11 +192,11 @@ class Channels:
             raise self._start_errors[0]
 
     def stop(self) -> None:
-        """Follow the nodes no longer."""
+        """Stop watching membership changes."""
         if self._leave is not None:
             self._leave()
 
-    # --- keeping ----------------------------------------------------------------------------------------------------
+    # --- owners -----------------------------------------------------------------------------------------------------
     def _plan(self, current: Mapping[str, int]) -> None:
         streaming = self._peers.streaming
         for known in self.followers.values():
@@ -203,8 +208,11 @@ class Channels:
         self._mend_followers()
 
     async def _ping(self, node_id: int, node: Streaming) -> None:
-        """Ask what the node holds. A channel that it should own and has let go of is nobody's; of one that is another's
-        by now it may not have heard."""
+        """Compare the channels that the node holds with the assignment.
+
+        A channel that it should own but has released is reassigned. If it still holds a channel that has moved, it is
+        told to resign.
+        """
         terms = {name: term for name in self.names if (term := self.open_term(name))}
         held = await node.ping()
         for name, term in terms.items():
@@ -219,7 +227,7 @@ class Channels:
 
     # --- followers --------------------------------------------------------------------------------------------------
     def _mend_followers(self) -> None:
-        """Begin what is missing; each step looks again when it ends."""
+        """Start the missing follow and unfollow calls. Each one replans when it finishes."""
         nodes = self._reach.within(self._peers.lasting(self._peers.streaming))
         wanted = plan_followers(self.owners, self._copies, self.followers, nodes)
         for name, chosen in wanted.items():
@@ -244,14 +252,14 @@ class Channels:
             self._context.events.warning("channel.follow_failed", pchannel=name, node=node_id, error=error.message)
             await self._check_leading()
             if error.action is Action.UNSUPPORTED:
-                return  # No log of this kind is ever followed: trying again changes nothing.
+                return  # This kind of WAL does not support followers, so retrying is pointless.
             await self._context.runtime.clock.sleep(RETRY_S)
         finally:
             self._mending.discard((name, node_id))
         self._mend_followers()
 
     async def _keep(self, name: str) -> None:
-        """See that the channel's owner is who should be."""
+        """Reconcile one channel's owner with the plan."""
         wanted = self._wanted.get(name)
         if wanted is None:
             return
@@ -270,7 +278,10 @@ class Channels:
         self._settled[name].set()
 
     async def _check_leading(self) -> None:
-        """FencedError, which ends this coordinator's lead, if another was elected; a fenced node is none of that."""
+        """Raise FencedError, which ends leadership, if another coordinator was elected.
+
+        A fenced node does not count.
+        """
         try:
             await run(self._context.meta, Transaction(), (self._guard,))
         except ElanusError as error:
@@ -288,7 +299,7 @@ class Channels:
             term = channel.owner.record.term
         else:
             transaction, term = assign(channel, name, node_id)
-            # Nobody may ever know whether this is written, which takes it from its owner, and the plan may change.
+            # This write revokes the current owner. Its outcome may stay unknown, and the plan may change meanwhile.
             self._needing_term.add(name)
             await run(self._context.meta, transaction, (self._guard,))
         self._terms[name] = term
@@ -304,7 +315,7 @@ class Channels:
         if before is not None and before != node_id:
             self._start_to_part(name, before, term)
         if self._moved is not None:
-            # Also of one that had it before: if others were given terms in between, it has forgotten what it served.
+            # Also when the owner is unchanged: if other nodes held terms in between, it has lost its serving state.
             await self._moved(name, node_id)
         self._mend_followers()
 
@@ -314,7 +325,7 @@ class Channels:
             self._context.runtime.tasks.spawn(self._part(name, node_id, term), name=f"resign {name}")
 
     async def _part(self, name: str, node_id: int, term: int) -> None:
-        """Tell the owner before, for as long as it is there: the log has fenced it, and it can let go."""
+        """Tell the former owner, which the WAL has fenced, to resign. Retries while it is a cluster member."""
         try:
             while (node := self._peers.streaming.get(node_id)) is not None and self.owners.get(name) != node_id:
                 try:

@@ -1,18 +1,19 @@
-"""Sees to it that every sealed segment of a loaded collection is on query nodes, and that reads find it there.
+"""Keeps every sealed segment of a loaded collection on query nodes, and tells the delegators where it is.
 
-`reconcile` does this for one collection. It compares what should be loaded with what is, and does what is missing:
+`reconcile` compares one collection's desired and actual state and runs the missing steps:
 
-1. Load each segment of the shard's newest manifest on a query node of each replica.
-2. Tell the delegator to serve reads from that manifest, and on which nodes the segments are.
+1. Load each segment of the shard's newest manifest on one query node per replica.
+2. Tell the delegators to serve that manifest, and which nodes hold its segments.
 3. Release the segments that no read can still use.
 
-It runs again whenever something has changed: a manifest, what is to be loaded, a node, a channel's owner. If it is
-stopped halfway, the next run does the rest.
+It runs after every change to a manifest, a load record, cluster membership or a channel's owner. If it is interrupted,
+the next run completes the work.
 
-`held` is what the query nodes have in memory, as far as this coordinator knows: what it told them to load, and what
-they said they had when it was elected. A segment that was moved is released at its old node once no read uses an older
-manifest. If the manifest is the same one, it is released at once: a read that still asks the old node is refused, and
-the delegator repeats it with the new places."""
+`held` is this coordinator's view of what the query nodes have loaded: what it told them to load, plus what they
+reported when it was elected. A moved segment is released from its old node once no read uses an older manifest. If the
+manifest is unchanged it is released immediately: a read that still goes to the old node is rejected, and the delegator
+retries it with the new locations.
+"""
 
 from __future__ import annotations
 
@@ -63,49 +64,51 @@ from elanus.segment.memory_estimate import footprint
 T = TypeVar("T")
 
 LOAD_BATCH_MAX: Final = 32
-"""Segments in one call to a query node: few calls for thousands, and progress is seen."""
+"""Segments per load call: large enough for few calls, small enough to report progress."""
 
 
 class Owners(Protocol):
     """The streaming nodes that serve channels."""
 
     def delegators(self, pchannel: str) -> tuple[int, ...]:
-        """The nodes that serve the channel's shards, the owner first; none while nobody owns it."""
+        """Return the nodes that serve the channel's shards, owner first. Empty if it has no owner."""
         ...
 
     def lost_follower(self, pchannel: str, node_id: int) -> None:
-        """The node says that it serves the channel no longer."""
+        """Record that a follower has stopped serving the channel."""
         ...
 
     async def ask_node(self, node_id: int, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
-        """As `ask`, of any streaming node."""
+        """Like `ask`, but call the streaming node with this id."""
         ...
 
     async def ask(self, pchannel: str, call: Callable[[Streaming], Coroutine[Any, Any, T]]) -> T:
-        """The owner's answer. UnavailableError while nobody owns the channel; ReplyLostError when the owner left."""
+        """Call a channel's owner. Raises UnavailableError if it has none, ReplyLostError if the owner leaves."""
         ...
 
 
 @dataclass(slots=True)
 class ShardState:
-    """What is known of a shard: its newest manifest, which nodes have its segments, and which manifest is served."""
+    """A shard's newest manifest, the locations of its segments, and the manifest version being served."""
 
     manifest: Manifest
     pointer: ShardPointer
     locations: SegmentNodes = field(default_factory=dict)
     targets: dict[int, ShardTarget] = field(default_factory=dict)
-    """What each delegator was last told to serve."""
+    """The last target sent to each delegator."""
     served_version: int = -1
     asked: set[tuple[int, int]] = field(default_factory=set)
-    """Segments and the nodes that were told to load them since the last round that came to its end, and in it."""
+    """(segment, node) pairs requested in or since the last completed round."""
     surplus: set[tuple[int, int]] = field(default_factory=set)
-    """Segments and nodes to release in the next round."""
+    """(segment, node) pairs to release in the next round."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadedSegment:
-    """A segment on a query node: its size, the entry it was loaded by, and the position up to which it has the deletes.
-    Without an entry only the node's own word is known, from before this coordinator was elected."""
+    """A segment on a query node: its size, its manifest entry, and the WAL position that its deletes reach.
+
+    `entry` is None if the segment is known only from the node's report at this coordinator's election.
+    """
 
     size_bytes: int
     entry: SegmentEntry | None = None
@@ -113,12 +116,12 @@ class LoadedSegment:
 
     @property
     def weight(self) -> int:
-        """What it counts for on its node."""
+        """The segment's contribution to its node's load."""
         return SEGMENT_WEIGHT + self.size_bytes
 
 
 class Placement:
-    """See the module's head."""
+    """Reconciles the segments loaded on query nodes with the catalog and the manifests."""
 
     def __init__(
         self,
@@ -144,10 +147,10 @@ class Placement:
         self._expected: set[int] = set()
         self._strangers: set[tuple[int, int]] = set()
         self._coming: dict[int, int] = {}
-        """Weight of what is being loaded on each node."""
+        """Weight of the in-flight loads on each node."""
 
     async def start(self) -> None:
-        """Learn what the query nodes hold from a lead before."""
+        """Ask the query nodes what they have loaded under earlier leaders."""
         await asyncio.gather(*(self._learn(node_id) for node_id in list(self._peers.query)))
 
     async def _learn(self, node_id: int) -> None:
@@ -159,9 +162,11 @@ class Placement:
         self.held[node_id] = {segment_id: LoadedSegment(size_bytes) for segment_id, size_bytes in status.sizes.items()}
 
     async def release_strangers(self) -> None:
-        """Release what query nodes hold and nobody wants: loaded by a lead before, or let go while its node was away.
-        Called now and then; only what was a stranger the last time too is released, since what a node has just loaded
-        is a stranger until its answer is here. Waits until every loaded collection is served."""
+        """Release orphaned segments: loaded under an earlier leader, or dropped while their node was unreachable.
+
+        Called periodically. A segment must be orphaned in two consecutive calls, because a freshly loaded one looks
+        orphaned until the node's reply arrives. Nothing is released until every loaded collection is being served.
+        """
         strangers: set[tuple[int, int]] = set()
         for node_id, node in list(self._peers.query.items()):
             status = await self._peers.while_there(self._tasks, node_id, node.status())
@@ -174,7 +179,7 @@ class Placement:
         self._strangers = strangers
 
     def _wanted(self) -> set[tuple[int, int]]:
-        """Nodes and segments that were asked for, or are yet to be released."""
+        """Return the (node, segment) pairs that were requested or are awaiting release."""
         wanted = {
             (node_id, segment_id)
             for node_id, segments in self.held.items()
@@ -191,12 +196,11 @@ class Placement:
         return all(state is not None and state.served_version >= 0 for state in states)
 
     async def shard(self, vchannel: str) -> ShardState | None:
-        """The shard with its newest committed manifest; None when it is gone or dropped."""
+        """Return the shard's state at its newest committed manifest, or None if the shard is dropped or gone."""
         return self._seen(vchannel, await self._manifests.read(vchannel))
 
     async def shard_as_seen(self, vchannel: str) -> ShardState | None:
-        """The same by the newest manifest that this process has seen, without asking the meta store if there is one.
-        For callers that run again when there is a newer one."""
+        """Like `shard`, but use the cached manifest if there is one. For callers that rerun on each new manifest."""
         return self._seen(vchannel, self._manifests.recent.newest(vchannel) or await self._manifests.read(vchannel))
 
     def _seen(self, vchannel: str, head: Head | None) -> ShardState | None:
@@ -208,21 +212,20 @@ class Placement:
         state.manifest, state.pointer = head.manifest, head.pointer.record
         return state
 
-    # --- what others ask --------------------------------------------------------------------------------------------
+    # --- queries ----------------------------------------------------------------------------------------------------
     async def growing_partitions(self, vchannel: str) -> Set[int]:
-        """Partitions with rows that are not sealed yet, as the shard's owner says."""
+        """Ask the shard's owner which partitions have growing rows."""
         status: ShardStatus = await self._owners.ask(pchannel_of(vchannel), lambda node: node.status(vchannel))
         return set(status.row_counts)
 
     async def mark_log(self, vchannel: str, schema_version: int) -> int:
-        """The timestamp of an empty record that stands in the shard's log from now on: everything that is written later
-        has a higher one."""
+        """Append an empty record to the shard's WAL and return its timestamp. All later writes have higher ones."""
         empty = ShardWrite(vchannel=vchannel, schema_version=schema_version)
         reply: WriteReply = await self._owners.ask(pchannel_of(vchannel), lambda owner: owner.write(empty))
         return reply.timestamp
 
     def forget_delegator(self, vchannel: str, node_id: int) -> None:
-        """A node serves the shard from now on, and does not know what, or no longer."""
+        """Forget a delegator's target, because the node has just started or stopped serving the shard."""
         state = self.shards.get(vchannel)
         if state is not None:
             state.targets.pop(node_id, None)
@@ -230,24 +233,24 @@ class Placement:
                 state.served_version = -1
 
     def serving_followers(self, vchannel: str, followers: Sequence[int]) -> tuple[int, ...]:
-        """Those that were told to serve the shard."""
+        """Return the followers that have been sent a target for the shard."""
         state = self.shards.get(vchannel)
         return () if state is None else tuple(one for one in followers if one in state.targets)
 
     def is_read(self, vchannel: str, version: int) -> bool:
-        """Whether a view older than that of manifest `version` may still be read."""
+        """Return whether reads may still use a view older than manifest `version`."""
         state = self.shards.get(vchannel)
         return (
             state is not None and state.served_version >= 0 and (state.served_version < version or bool(state.surplus))
         )
 
     def expect(self, collection_id: int) -> None:
-        """What is to be served of a collection has changed: its progress starts anew."""
+        """Reset a collection's load progress after its load record has changed."""
         self._expected.add(collection_id)
         self._progress[collection_id] = (0, 1)
 
     def percentage(self, collection: Collection) -> int:
-        """How much of a loaded collection is being served, 0..100."""
+        """Return a collection's load progress, 0..100."""
         done, wanted = self._progress.get(collection.collection_id, (0, 1))
         states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
         served = all(state is not None and state.served_version >= 0 for state in states)
@@ -256,8 +259,11 @@ class Placement:
         return min(99, 100 * done // max(1, wanted))
 
     def replicas(self, collection: Collection, load: LoadRecord) -> Replicas:
-        """Those that there are to be, with their nodes as of now. While none of their resource groups has a node, the
-        segments stay where they lie: to transfer replicas, or to empty a group, fails no read."""
+        """Plan the collection's replicas over the current nodes.
+
+        While none of their resource groups has a node, segments stay where they are, so that transferring replicas or
+        emptying a group never fails a read.
+        """
         members = {name: self._node_groups.nodes_of(name) for name in load.group_of_each}
         before = self._replicas.get(load.collection_id, ())
         if not before and load.replica_count > 1:
@@ -269,7 +275,7 @@ class Placement:
         return (replicas[0]._replace(nodes=tuple(sorted(holding))), *replicas[1:])
 
     def _holders(self, collection: Collection) -> list[list[int]]:
-        """For each segment of the collection, the nodes that hold it."""
+        """Return the nodes that hold each of the collection's segments."""
         states = [self.shards.get(vchannel) for vchannel in collection.vchannels]
         return [
             [node_id for node_id, held in self.held.items() if entry.segment_id in held]
@@ -279,9 +285,11 @@ class Placement:
         ]
 
     async def check_memory(self, collection: Collection, load: LoadRecord) -> None:
-        """MemoryLimitError when what is to be loaded, and is not yet, takes more memory than the query nodes of a
-        resource group have left. Where there is none now, nobody knows: what is asked for is loaded by those that come.
-        A collection that is loaded may outgrow them later, and is served on: what is mapped is given back."""
+        """Raise MemoryLimitError if the segments still to be loaded exceed a resource group's free memory.
+
+        A group without nodes passes; nodes that join later load the segments. A loaded collection that outgrows the
+        memory later is still served, because memory-mapped pages can be reclaimed.
+        """
         entries: list[SegmentEntry] = []
         for vchannel in collection.vchannels:
             state = await self.shard(vchannel)
@@ -306,9 +314,9 @@ class Placement:
         if predicted > limit:
             raise MemoryLimitError(predicted, limit)
 
-    # --- the step ---------------------------------------------------------------------------------------------------
+    # --- reconciliation ---------------------------------------------------------------------------------------------
     async def reconcile(self, collection: Collection, load: LoadRecord | None) -> bool:
-        """Bring one collection's shards to what the catalog wants; whether nothing is left to do."""
+        """Bring a collection's shards to the state in the catalog. Return whether no work remains."""
         self._forget_gone()
         if load is None or collection.state is not CollectionState.CREATED:
             await self._unload(collection)
@@ -364,17 +372,17 @@ class Placement:
         state.served_version = manifest.version
         state.surplus |= state.asked - asked
         state.asked = asked
-        # Where some have moved, others may have to.
+        # One move may call for further moves.
         has_moved = any(places.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
         return await self._release(state) and not has_moved
 
     def _plan(
         self, state: ShardState, wanted: Sequence[SegmentEntry], others: Sequence[SegmentEntry], groups: Groups
     ) -> SegmentNodes:
-        """`others`: segments of the collection's other shards."""
+        """Choose nodes for the `wanted` segments. `others` are the segments of the collection's other shards."""
         if all(len(group) == 1 for group in groups):
             return {entry.segment_id: tuple(node_id for (node_id,) in groups) for entry in wanted}
-        # Where reads look for a segment comes first: one that has moved is held where it was, too, until no read is.
+        # List the serving location first: a moved segment also stays on its old node until reads there finish.
         current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*wanted, *others)}
         loads = dict(self._coming)
         for node_id, segments in self.held.items():
@@ -398,7 +406,7 @@ class Placement:
     async def _load_all(
         self, collection: Collection, manifest: Manifest, wanted: Sequence[SegmentEntry], places: SegmentNodes
     ) -> None:
-        """Every segment on its nodes, brought up to this manifest's indexes and deletes; nodes work side by side."""
+        """Load each segment on its nodes with this manifest's indexes and deletes. Nodes load concurrently."""
         by_node: dict[int, list[SegmentEntry]] = {}
         for entry in wanted:
             for node_id in places[entry.segment_id]:
@@ -432,7 +440,7 @@ class Placement:
 
     @contextmanager
     def _counted(self, by_node: Mapping[int, Sequence[SegmentEntry]]) -> Iterator[None]:
-        """Others that plan meanwhile see what is on its way to a node."""
+        """Count in-flight loads toward their nodes' weights, so that concurrent planning sees them."""
         new = {
             node_id: sum(
                 LoadedSegment(entry.size_bytes).weight
@@ -465,9 +473,9 @@ class Placement:
             raise
         state.targets[node_id] = ordered
 
-    # --- letting go -------------------------------------------------------------------------------------------------
+    # --- releasing --------------------------------------------------------------------------------------------------
     async def _release(self, state: ShardState) -> bool:
-        """Release what was surplus before this round, unless an old view is still read; False when some is left."""
+        """Release surplus segments unless reads still use an old view. Return False if any remain."""
         if not state.surplus:
             return True
         vchannel = state.manifest.vchannel
@@ -516,19 +524,21 @@ class Placement:
 
 
 def entries_to_load(manifest: Manifest, load: LoadRecord) -> list[SegmentEntry]:
-    """The shard's segments in the partitions that are loaded."""
+    """Return the shard's segments in the loaded partitions."""
     chosen = load.partition_ids
     return [entry for entry in manifest.segments if chosen is None or entry.partition_id in chosen]
 
 
 def _held(entry: SegmentEntry, manifest: Manifest) -> LoadedSegment:
-    """A segment that was loaded by the entry in this manifest."""
+    """Describe a segment as loaded from this manifest."""
     return LoadedSegment(entry.size_bytes, entry, manifest.flushed_through)
 
 
 def fields_in_memory(collection: Collection) -> tuple[int, ...]:
-    """Vector fields whose columns are not to be mapped. `mmap.enabled` of the index that scans them, of the field or of
-    the collection says so, the first that there is."""
+    """Return the vector fields whose columns must not be memory-mapped.
+
+    `mmap.enabled` is looked up on the index that scans the column, then the field, then the collection.
+    """
     scanning = {
         index.field_id: index.params
         for index in collection.indexes
@@ -543,7 +553,7 @@ def fields_in_memory(collection: Collection) -> tuple[int, ...]:
 
 
 def field_warmup(collection: Collection) -> dict[int, Warmup]:
-    """When each field's data come near. Those that an index scans are that index's."""
+    """Return each field's warmup policy. A column that an index scans uses that index's policy."""
     vectors = {one.field_id: one for one in collection.schema.vector_fields}
     found: dict[int, Warmup] = {}
     for one in collection.schema.fields:
@@ -556,7 +566,7 @@ def field_warmup(collection: Collection) -> dict[int, Warmup]:
 
 
 def index_warmup(collection: Collection) -> dict[int, Warmup]:
-    """When the file of each index comes near."""
+    """Return each index's warmup policy."""
     vectors = {field.field_id for field in collection.schema.vector_fields}
     return {
         index.index_id: warmup_of(
@@ -569,7 +579,7 @@ def index_warmup(collection: Collection) -> dict[int, Warmup]:
 
 
 def searched_metrics(collection: Collection) -> dict[int, str]:
-    """By vector field that is to have an index, the metric by which it is searched."""
+    """Return the search metric of each vector field whose index is built into a file."""
     fields = {field.field_id: field for field in collection.schema.vector_fields}
     return {
         index.field_id: index.metric_type
@@ -579,7 +589,7 @@ def searched_metrics(collection: Collection) -> dict[int, str]:
 
 
 def _needs_file(index: IndexDefinition, field: FieldSchema, *, unknown: bool) -> bool:
-    """Whether the index is built into files; `unknown` where the package of its type is gone, which ends nothing."""
+    """Return whether the index is built into files, or `unknown` if its plug-in is no longer installed."""
     try:
         return resolve(index.params, field).needs_file
     except IndexParameterError:

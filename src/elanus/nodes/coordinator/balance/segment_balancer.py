@@ -1,19 +1,20 @@
 """Decides which query node holds which segments.
 
-The replicas of a collection that belong to one resource group divide its query nodes among them: each segment lies once
-in each replica. There the segments of a shard are kept together, since every read of the shard asks all nodes that hold
-some of it, and works on each. The even share is what every node would hold if all held the same.
+A collection's replicas in one resource group split that group's query nodes among them, and each replica holds every
+segment once. Within a replica a shard's segments are colocated, because every read of the shard costs work on each node
+that holds part of it. The even share is the average load per node.
 
-1. A new segment goes where most of its shard lies. It goes to another node when that one has `TOGETHER_BYTES` of the
-   shard and its even share of everything: another that has some of the shard, or the emptiest.
-2. Loaded segments leave a node only while it holds more than its even share, and more than `UNEVEN` times as much as
-   the emptiest one. What it has of a shard leaves as a whole, so that the shard lies on no more nodes than before. Only
-   of what is larger than `TOGETHER_BYTES` single segments leave.
-3. A shard on more than `SCATTERED` times as many nodes as it needs is gathered: nodes that were empty when it was
-   loaded, or a release that evened out each shard, have left it so.
+1. A new segment goes to the node with most of its shard. If that node already has `TOGETHER_BYTES` of the shard and its
+   even share overall, it goes to another node with part of the shard, or else to the least loaded node.
+2. Loaded segments leave a node only while it holds more than its even share and more than `UNEVEN` times the least
+   loaded node. Its part of a shard moves as a unit, so the shard spans no more nodes than before. Single segments move
+   only from parts larger than `TOGETHER_BYTES`.
+3. A shard that spans more than `SCATTERED` times the nodes it needs is consolidated. This happens when it was loaded
+   onto empty nodes, or by an earlier version that balanced each shard separately.
 
-Segments come to rest: what leaves a fuller node makes no other one fuller than that, and scatters no shard so far that
-it would be gathered. A new coordinator, which finds them at rest, moves none."""
+Balancing converges: a move never makes the target fuller than the source was, and never scatters a shard enough to
+trigger consolidation. A new leader that finds a balanced cluster moves nothing.
+"""
 
 from __future__ import annotations
 
@@ -25,24 +26,23 @@ from typing import Final, NamedTuple
 from elanus.base.limits import MIB
 
 SEGMENT_WEIGHT: Final = 1 * MIB
-"""Bytes that a segment counts for beside its size: a query pays per segment."""
+"""Bytes added to each segment's size when balancing, because queries have a per-segment cost."""
 TOGETHER_BYTES: Final = 256 * MIB
-"""Of a shard on one node. To search so much takes about as long as to ask another node, through an index less."""
+"""Bytes of a shard to colocate. Scanning this much takes about as long as an RPC; an index search takes less."""
 ROOM_SHARE: Final = 4
-"""`TOGETHER_BYTES` is no more than one part in so many of the memory and the cache that a node has."""
+"""`TOGETHER_BYTES` is capped at a node's memory and cache capacity divided by this."""
 UNEVEN: Final = 1.25
 SCATTERED: Final = 2
 MOVES_MAX: Final = 4
-"""Moves of one shard in one plan: others wait until they are done."""
+"""Moves per shard in one plan; further moves wait for the next plan."""
 
 Groups = tuple[tuple[int, ...], ...]
 SegmentNodes = dict[int, tuple[int, ...]]
-"""By segment, the query nodes on which it lies, one of each group."""
+"""The query nodes that hold each segment, one per replica."""
 
 
 class Replica(NamedTuple):
-    """One copy of a collection's sealed segments: its resource group, and the query nodes that it may lie on; none
-    where the group has too few."""
+    """One copy of a collection's sealed segments. `nodes` is empty if its resource group has too few nodes."""
 
     resource_group: str
     nodes: tuple[int, ...] = ()
@@ -52,7 +52,7 @@ Replicas = tuple[Replica, ...]
 
 
 def plan_replicas(before: Replicas, wanted: Sequence[str], members: Mapping[str, Sequence[int]]) -> Replicas:
-    """A replica for each resource group that `wanted` names; `members`: the nodes of each group."""
+    """Plan one replica per entry of `wanted`, a list of resource groups. `members` holds each group's nodes."""
     parts: dict[str, Iterator[tuple[int, ...]]] = {}
     for name in set(wanted):
         old = tuple(one.nodes for one in before if one.resource_group == name)
@@ -63,7 +63,7 @@ def plan_replicas(before: Replicas, wanted: Sequence[str], members: Mapping[str,
 def replicas_by_holders(
     holders: Iterable[Sequence[int]], wanted: Sequence[str], members: Mapping[str, Sequence[int]]
 ) -> Replicas:
-    """The replicas that a lead before had planned, as far as what lies where tells. `holders`: nodes by segment."""
+    """Infer the previous leader's replicas from segment locations. `holders` lists each segment's nodes."""
     known = tuple(holders)
     return tuple(
         Replica(name, nodes)
@@ -75,7 +75,7 @@ def replicas_by_holders(
 
 
 def plan_groups(before: Groups, nodes: Sequence[int], replica_count: int) -> Groups:
-    """`nodes` in at most `replica_count` groups of about equal size; a node stays in its group if that can be."""
+    """Split `nodes` into at most `replica_count` near-equal groups, keeping nodes in their group if possible."""
     count = max(1, min(replica_count, len(nodes)))
     groups = [[node for node in group if node in nodes] for group in before[:count]]
     groups += [[] for _ in range(count - len(groups))]
@@ -91,10 +91,12 @@ def plan_groups(before: Groups, nodes: Sequence[int], replica_count: int) -> Gro
 
 
 def groups_by_holders(holders: Iterable[Sequence[int]], replica_count: int) -> Groups:
-    """How nodes were divided when they got what they hold; `holders`: of each segment. Nodes with a segment in common
-    are in different groups. The node that can be in the fewest is placed first, so nodes that common segments connect
-    come one after the other; what connects with nothing placed before begins a part of its own. Parts are joined so
-    that the groups become about equal, as they were."""
+    """Infer the division of nodes into replicas from the nodes that hold each segment.
+
+    Nodes that share a segment belong to different groups. The most constrained node is placed first, so nodes connected
+    by shared segments are placed consecutively; a node unconnected to those placed starts a new component. Components
+    are then combined into groups of near-equal size, as the original groups were.
+    """
     apart: dict[int, set[int]] = {}
     for nodes in holders:
         for node in nodes:
@@ -123,10 +125,12 @@ def plan_places(
     others: Mapping[int, int] = {},
     rooms: Mapping[int, int] = {},
 ) -> SegmentNodes:
-    """For each segment of a shard, by id, the node of each group on which it should lie. `sizes`: bytes by segment.
-    `current`: nodes that hold it. `loads`: the weight of all that lies on each node, these segments included. `others`:
-    the collection's further segments, which will lie in each group, too. `rooms`: bytes that a node has room for, where
-    it says."""
+    """Choose one node per group for each segment of a shard.
+
+    `sizes`: bytes by segment id. `current`: the nodes that hold each segment. `loads`: each node's total weight,
+    including these segments. `others`: the collection's other segments, which every group will also hold. `rooms`: each
+    node's capacity in bytes, if it reports one.
+    """
     together = min([TOGETHER_BYTES, *(room // ROOM_SHARE for room in rooms.values() if room)])
     all_sizes = {**others, **sizes}
     places: dict[int, list[int]] = {segment_id: [] for segment_id in sizes}
@@ -144,8 +148,11 @@ def plan_places(
 
 
 class _Shard:
-    """Where a shard's segments lie in one group, while that is planned. `weights`: of all that lies on each node;
-    `even`: the even share; `parts`: the weight of the shard on each node that has some of it."""
+    """The planned locations of a shard's segments within one replica.
+
+    `_weights`: each node's total weight. `_even`: the even share. `_parts`: the shard's weight on each node that holds
+    part of it.
+    """
 
     def __init__(self, weights: dict[int, int], even: float, together: int) -> None:
         self.nodes: dict[int, int] = {}
@@ -156,7 +163,7 @@ class _Shard:
         self._parts: Counter[int] = Counter()
 
     def add(self, segment_id: int, weight: int, node: int | None) -> None:
-        """A segment of the shard that lies on `node`, or on none yet."""
+        """Add a segment that is loaded on `node`, or choose a node for it if that is None."""
         self._sizes[segment_id] = weight
         if node is None:
             node = self._home(weight)
@@ -165,13 +172,13 @@ class _Shard:
         self._parts[node] += weight
 
     def settle(self) -> None:
-        """Move what has to."""
+        """Consolidate and rebalance, in at most `MOVES_MAX` moves."""
         for _ in range(MOVES_MAX):
             if not (self._gather() or self._relieve()):
                 return
 
     def _home(self, weight: int) -> int:
-        """The node for a new segment."""
+        """Choose the node for a new segment."""
         for node in sorted(self._parts, key=lambda one: (-self._parts[one], one)):
             if self._parts[node] + weight <= self._together or self._weights[node] + weight <= self._even:
                 return node
@@ -179,11 +186,11 @@ class _Shard:
 
     @property
     def _count_max(self) -> int:
-        """On more nodes than this the shard is scattered."""
+        """The node count above which the shard is considered scattered."""
         return SCATTERED * math.ceil(sum(self._parts.values()) / max(self._even, self._together))
 
     def _gather(self) -> bool:
-        """Free the node that has least of a scattered shard, if another one has room for that."""
+        """Move a scattered shard's smallest part to another of its nodes, if one has capacity."""
         if len(self._parts) <= self._count_max:
             return False
         least = min(self._parts, key=lambda one: (self._parts[one], one))
@@ -192,7 +199,7 @@ class _Shard:
         return bool(open_) and self._move(self._segments_on(least), max(open_, key=self._rank))
 
     def _relieve(self) -> bool:
-        """Let something leave the fullest node that has some of the shard, if it is too full."""
+        """Move segments off the fullest node that holds part of the shard, if it is overloaded."""
         most = max(self._parts, key=lambda one: (self._weights[one], one), default=None)
         if most is None or self._weights[most] <= max(self._even, UNEVEN * min(self._weights.values())):
             return False
@@ -208,7 +215,7 @@ class _Shard:
         return False
 
     def _rank(self, node: int) -> tuple[int, int, int]:
-        """Best is the node that has most of the shard, else the emptiest."""
+        """Rank target nodes: most of the shard first, then least loaded."""
         return self._parts.get(node, 0), -self._weights[node], -node
 
     def _segments_on(self, node: int) -> list[int]:
@@ -221,5 +228,5 @@ class _Shard:
             for weights in (self._weights, self._parts):
                 weights[source] -= weight
                 weights[target] += weight
-            self._parts += Counter()  # Without nodes that have nothing of the shard any more.
+            self._parts += Counter()  # Drops nodes whose count is now zero.
         return True

@@ -1,8 +1,8 @@
-"""Which streaming nodes the coordinator can speak to.
+"""Probes which streaming nodes the coordinator can reach.
 
-A node's lease says that it reaches the meta store. Its way to the coordinator may be cut all the same: it then gets no
-timestamps, so that its channels take no writes, and cannot even say so. So the coordinator asks each node now and then,
-and one that has not answered for `UNREACHED_S` is given no channels while others answer.
+A node's lease proves only that it reaches the meta store. It may still be partitioned from the coordinator, in which
+case it gets no timestamps, its channels accept no writes, and it cannot report this. So the coordinator pings each node
+periodically. A node that is silent for `UNREACHED_S` gets no channels as long as other nodes respond.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ UNREACHED_S: Final = 6.0
 
 
 class Reach:
-    """Asks for ever, by `ping`; `changed` is called when a node is given up or answers again."""
+    """Pings streaming nodes periodically, and calls `changed` when one becomes unreachable or recovers."""
 
     def __init__(
         self,
@@ -38,11 +38,12 @@ class Reach:
         self._answered_s: dict[int, float] = {}
 
     def within(self, node_ids: list[int]) -> list[int]:
-        """Those that can be reached; all of them when none can, for then it is the coordinator that is cut off."""
+        """Return the reachable nodes, or all nodes if none is reachable, since then the coordinator is the one
+        cut off."""
         return [node_id for node_id in node_ids if node_id not in self.lost] or node_ids
 
     def start(self) -> None:
-        """Ask from now on."""
+        """Start probing."""
         Loop(self._runtime, "reach of streaming nodes", self._ask_all, Pace(PROBE_S)).start(at_once=True)
 
     async def _ask_all(self) -> None:

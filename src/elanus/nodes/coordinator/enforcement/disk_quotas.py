@@ -1,8 +1,8 @@
-"""Which partitions take no more rows because a disk quota is reached.
+"""Tracks which partitions reject writes because a disk quota is reached.
 
-What counts are the files of sealed segments, as the newest manifests list them: no indexes, no rows that still grow,
-and nothing that was dropped. Proxies learn it from the description of a collection, and are told to ask for a new one
-when a quota is reached or there is room again. What is written meanwhile may be above the quota.
+Usage counts the sealed segments' files in the newest manifests, excluding indexes, growing rows and dropped data.
+Proxies read the result from the collection's description, which is invalidated when a quota is reached or space is
+freed. Writes in between may exceed the quota.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from elanus.quotas.rates import QuotaLevel
 from elanus.quotas.storage import StorageQuotas, StoredSize, is_full, quotas_of
 
 LOOK_S: Final = 3.0
-"""Shortest time between two looks."""
+"""Minimum interval between two measurements."""
 EVERYTHING: Final = 0
 
 
 class DiskQuotas:
-    """`quotas`: those of the settings. `invalidate` has the proxies forget what they know of a collection."""
+    """Measures disk usage against `quotas` from the settings. `invalidate` evicts a collection from proxy caches."""
 
     def __init__(
         self,
@@ -43,21 +43,21 @@ class DiskQuotas:
         self._loop = Loop(context.runtime, "disk quotas", self._look, Pace(), context.events)
         self._changed: set[int] = set()
         self._stored: dict[int, tuple[int, Counter[int]]] = {}
-        """By collection: its database, and bytes by partition."""
+        """(database id, bytes by partition) for each collection."""
         self._databases: Counter[int] = Counter()
         """Bytes by database."""
 
     def start(self) -> None:
-        """Look whenever something has changed."""
+        """Start measuring after each change."""
         self._loop.start()
 
     def mark(self, collection_id: int) -> None:
-        """The collection's segments may have changed."""
+        """Schedule a collection for measurement because its segments may have changed."""
         self._changed.add(collection_id)
         self._loop.wake()
 
     def full_partition_ids(self, collection: Collection) -> tuple[int, ...]:
-        """The partitions of the collection that take no more rows."""
+        """Return the collection's partitions that are over quota."""
         properties = self._catalog.database_properties(collection.database_id)
         quotas = quotas_of(self._quotas, properties, collection.properties)
         if not quotas:
@@ -69,11 +69,11 @@ class DiskQuotas:
         return tuple(one for one in ids if is_whole or is_full({QuotaLevel.PARTITION: stored[one]}, quotas))
 
     def _above(self, database_id: int) -> dict[QuotaLevel, int]:
-        """What is stored in the database, and in all."""
+        """Return the bytes stored in the database and in the whole cluster."""
         return {QuotaLevel.CLUSTER: self._databases.total(), QuotaLevel.DATABASE: self._databases[database_id]}
 
     def sizes(self) -> tuple[StoredSize, ...]:
-        """What is stored of each collection."""
+        """Return the stored size of each collection."""
         known = self._catalog.collections
         return tuple(
             StoredSize(
@@ -84,7 +84,7 @@ class DiskQuotas:
         )
 
     def full_databases(self) -> set[int]:
-        """The databases that take no more rows at all."""
+        """Return the databases that reject all inserts because they, or the cluster, are over quota."""
         records = [one.record for one in self._catalog.databases.values()]
         return {
             one.database_id
@@ -93,7 +93,7 @@ class DiskQuotas:
         }
 
     async def _look(self) -> None:
-        """Measure what has changed, tell the proxies what comes of it, and rest."""
+        """Measure the changed collections, notify the proxies of changed results, then pause."""
         changed, self._changed = sorted(self._changed), set()
         before = self.full_databases(), [self._full_now(one) for one in changed]
         for collection_id in changed:

@@ -1,9 +1,9 @@
-"""Which proxies go by which policy, and the wait for those that cannot be told of a new one.
+"""Pushes RBAC policy changes to the proxies, and waits out those that are unreachable.
 
-Rule: a change that takes a right away is answered when nobody goes by an older policy any more. A proxy goes by what it
-has for `UNHEARD_S_MAX` after it last asked and was answered (`nodes.proxy.access`). So whoever asks is noted before the
-policy is read for it, and one that neither takes the new policy nor says that it knows it is waited out. Who asked an
-earlier coordinator is not known here: its time, too, is over so long after the lead began.
+A revocation returns only after every proxy has the new policy or its cached copy has expired. A proxy trusts its copy
+for `UNHEARD_S_MAX` after its last successful refresh (`nodes.proxy.access`). So each refresh is recorded before the
+policy is read for it, and a proxy that neither accepts the push nor reports the new version is waited out. Refreshes
+served by an earlier leader are unknown here; they expire the same interval after this leadership began.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, ProxyCache
 
 PUSH_S_MAX: Final = 3.0
 CLOCKS_APART_S: Final = 0.5
-"""By how much two clocks may differ over such a time."""
+"""Allowance for clock drift over one such interval."""
 LOOK_S: Final = 0.1
 
 
 @dataclass(slots=True)
 class _Holder:
-    """A proxy: the newest policy that it is known to have, and when it last asked for one."""
+    """A proxy's newest known policy version and the time of its last refresh."""
 
     version: int
     asked_s: float
 
 
 class PolicyHolders:
-    """See the module's head. One for each lead."""
+    """Tracks which policy version each proxy has cached, for one period of leadership."""
 
     def __init__(self, runtime: Runtime, peers: Peers, lasts_s: float = UNHEARD_S_MAX + CLOCKS_APART_S) -> None:
         self._runtime = runtime
@@ -43,8 +43,7 @@ class PolicyHolders:
         self._holders: dict[int, _Holder] = {}
 
     def asks(self, node_id: int, known_version: int) -> None:
-        """The proxy has the policy of that version, and will have what it is told now if the answer arrives. To be
-        called before the policy is read for it."""
+        """Record a refresh by a proxy that has `known_version`. Must be called before the policy is read for it."""
         now_s = self._now_s()
         self._holders.setdefault(node_id, _Holder(0, now_s)).asked_s = now_s
         self._has(node_id, known_version)
@@ -58,12 +57,14 @@ class PolicyHolders:
             known.version = max(known.version, version)
 
     async def tell(self, policy: Policy) -> None:
-        """Push a policy that was committed to every proxy."""
+        """Push a committed policy to every proxy."""
         await asyncio.gather(*(self._push(*one, policy) for one in list(self._peers.proxies.items())))
 
     async def wait_for(self, version: int) -> None:
-        """Return when nobody goes by a policy older than that of this version, which is committed: whoever asks from
-        now on hears of it, or nothing that would let them go by an older one for longer."""
+        """Wait until no proxy uses a policy older than `version`.
+
+        The version must be committed, so that no later refresh can extend the life of an older one.
+        """
         if not any(one.controls_access for one in self._peers.records.values()):
             return
         behind = [(one, self._end_s(one)) for one in self._holders.values()]
@@ -82,12 +83,14 @@ class PolicyHolders:
             self._has(node_id, policy.version)
 
     def _end_s(self, holder: _Holder) -> float:
-        """When it goes by nothing any more, unless it asks again."""
+        """Return when the proxy's cached policy expires unless it is refreshed."""
         return holder.asked_s + self._lasts_s
 
     def _is_young(self) -> bool:
-        """Whether somebody may still go by what an earlier coordinator said. Where coordinators are not even announced,
-        all proxies end with theirs."""
+        """Return whether a proxy may still use a policy from an earlier leader.
+
+        If coordinators are not registered as cluster members, the proxies end with their coordinator's process.
+        """
         has_successors = any(one.role == "coordinator" for one in self._peers.records.values())
         return has_successors and self._now_s() <= self._began_s + self._lasts_s
 

@@ -1,8 +1,8 @@
-"""Spreads every limit of the cluster over its proxies, in equal parts.
+"""Divides each cluster-wide rate limit equally among the proxies.
 
-What they hold does not add up to more than the whole: first all give back what is more than fair, then a part grows by
-what is free. One that does not answer may hold anything, so nobody's part grows before it answers or is listed no more.
-Beyond the whole there is only what a proxy lets through that lives on although its lease has ended.
+The shares never sum to more than the whole: oversized shares shrink first, then others grow into what is free. An
+unresponsive proxy may hold any share, so no share grows until it responds or leaves the cluster. Only a proxy that
+keeps running after its lease has expired can exceed the total.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from elanus.nodes.protocols.contracts import WHOLE_LIMIT, ProxyCache
 
 RETRY_S: Final = 0.5
 _UNKNOWN: Final = WHOLE_LIMIT + 1
-"""Stands for what a proxy holds that has not answered; more than any part."""
+"""The assumed share of an unresponsive proxy; larger than any real share."""
 
 
 class Allotment:
-    """The parts, while one coordinator leads."""
+    """The proxies' rate limit shares during one period of leadership."""
 
     def __init__(self, clock: Clock, peers: Peers) -> None:
         self._clock = clock
@@ -29,7 +29,7 @@ class Allotment:
         self._held: dict[int, int] = {}
 
     async def follow(self) -> None:
-        """Deal anew whenever proxies come or go."""
+        """Redistribute the shares whenever proxies join or leave."""
         changed = asyncio.Event()
         leave = self._peers.changes.subscribe(changed.set)
         try:
@@ -43,7 +43,7 @@ class Allotment:
             leave()
 
     async def deal(self) -> bool:
-        """One round; whether every proxy has its fair part."""
+        """Run one round. Return whether every proxy has its fair share."""
         proxies = dict(self._peers.proxies)
         held = self._held = {node_id: self._held.get(node_id, _UNKNOWN) for node_id in proxies}
         fair = WHOLE_LIMIT // max(len(proxies), 1)

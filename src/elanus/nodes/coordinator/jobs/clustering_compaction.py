@@ -1,17 +1,17 @@
-"""Dealing out the rows of a shard by the values of its clustering key, so that a filter on it opens few segments.
+"""Clustering compaction: range-partitions a shard's rows by the clustering key, so that filters prune more segments.
 
-It is a sort of which data nodes hold little at a time. In each pass, segments are put in the order of their least
-values, and those that share some are dealt out anew: a few together become as many segments of neighbouring values,
-by themselves and beside the others. The next pass meets those of the same values side by side. So the number of passes
-is about the logarithm of the number of segments, to the base of how many are dealt out together.
+It is an external sort that needs little data node memory. Each pass orders the segments by their minimum values and
+repartitions those that overlap: a small group becomes the same number of segments with adjacent ranges, independently
+of other groups. In the next pass, segments with similar ranges are neighbours. So the number of passes is about the
+logarithm of the segment count, with the group size as base.
 
-It ends when no two segments share values, but for one value that ends the one and begins the other. Rows that come in
-the order of their key, as times do, are rewritten once. Only what will not be dealt out again gets its indexes at once;
-searches go through interim indexes until then.
+It ends when no two segments overlap, except in a single boundary value. Rows that arrive in key order, such as
+timestamps, are rewritten once. Only segments that will not be repartitioned again are indexed immediately; the others
+are searched through interim indexes.
 
-Vectors have no order, so one is made for each clustering: cells, neighbours beside one another (`index.cells`), whose
-numbers are what is sorted. A segment that no clustering of that order has made may hold vectors in any cell. So once
-there are new rows, the next clustering makes a new order and deals out all.
+Vectors have no natural order, so each clustering creates one: k-means cells, numbered so that nearby cells are adjacent
+(`index.clustering.kmeans_order`), and the cell numbers are sorted. A segment not produced under that order may hold
+vectors of any cell. So once there are new rows, the next clustering creates a new order and repartitions everything.
 """
 
 from __future__ import annotations
@@ -25,35 +25,37 @@ from elanus.model.segment import Cells, Manifest, Region, SegmentEntry
 from elanus.nodes.coordinator.jobs.compaction_policy import bytes_allowed, unfolded
 
 GROUP_SEGMENTS_MAX: Final = 8
-"""Full segments, or as much in smaller ones, that are dealt out together."""
+"""Maximum size of a group that is repartitioned together, in full segments."""
 GROUP_SCALARS_MAX: Final = 4
-"""Scalars of as many full segments, which are all in memory then."""
+"""Maximum scalar data of a group, in full segments; all of it is held in memory."""
 PASSES_MAX: Final = 8
-"""What is left to do then concerns few."""
+"""Any overlap left after this many passes affects few segments."""
 
 
 class _Range(NamedTuple):
-    """The least and the greatest value: all bool, all numbers or all strings."""
+    """A minimum and a maximum: both booleans, both numbers or both strings."""
 
     lowest: Any
     highest: Any
 
 
 class Order(NamedTuple):
-    """In which rows are put: that of a field's values, or of the cells that its vectors lie in."""
+    """A sort order for rows: by a field's values, or by the cells of its vectors."""
 
     field_id: int
     cells: Cells | None = None
 
     @property
     def order_id(self) -> int:
-        """Of the cells; 0 of values."""
+        """The id of the cell order, or 0 when sorting by value."""
         return 0 if self.cells is None else self.cells.order_id
 
 
 def order_by(key: FieldSchema, manifest: Manifest, segment_bytes_max: int, order_id: int) -> Order:
-    """The order into which a clustering by this key puts a shard: of vectors a new one, under this id, unless all are
-    in that of the last clustering."""
+    """Return the order for clustering a shard by `key`.
+
+    A vector key gets a new order with id `order_id`, unless the shard is already sorted in the last one.
+    """
     if not key.data_type.is_vector:
         return Order(key.field_id)
     regions = [entry.regions.get(key.field_id, Region()) for entry in manifest.segments]
@@ -64,7 +66,7 @@ def order_by(key: FieldSchema, manifest: Manifest, segment_bytes_max: int, order
 
 
 def plan_pass(manifest: Manifest, order: Order, segment_bytes_max: int) -> list[tuple[SegmentEntry, ...]]:
-    """Groups of segments, each of one partition, to be dealt out anew in this order; none at the end."""
+    """Return the groups of segments to repartition in the next pass, each within one partition. Empty when done."""
     plans: list[tuple[SegmentEntry, ...]] = []
     for partition_id in sorted({entry.partition_id for entry in manifest.segments}):
         entries = [entry for entry in manifest.segments if entry.partition_id == partition_id]
@@ -78,7 +80,7 @@ def plan_pass(manifest: Manifest, order: Order, segment_bytes_max: int) -> list[
 
 
 def sharing(made: Iterable[SegmentEntry], others: Iterable[SegmentEntry], order: Order) -> set[int]:
-    """Which of the segments that a pass has made share values with others: the next pass will deal these out again."""
+    """Return the ids of the segments in `made` that overlap `others`; the next pass repartitions them again."""
     known = [found for entry in others if (found := _range(entry, order)) is not None]
     return {
         entry.segment_id
@@ -89,7 +91,7 @@ def sharing(made: Iterable[SegmentEntry], others: Iterable[SegmentEntry], order:
 
 
 def _is_dealt_out(entry: SegmentEntry, manifest: Manifest, order: Order) -> bool:
-    """Whether a pass has made the segment, and no delete concerns it since. Older releases wrote down no ranges."""
+    """Return whether clustering produced the segment and it has no newer deletes. Older releases stored no ranges."""
     is_made = entry.clustered_by == order.field_id and bool(entry.ranges)
     if order.cells is not None:
         is_made = is_made and entry.regions.get(order.field_id, Region()).order_id == order.order_id
@@ -97,7 +99,7 @@ def _is_dealt_out(entry: SegmentEntry, manifest: Manifest, order: Order) -> bool
 
 
 def _place(entry: SegmentEntry, order: Order) -> tuple[Any, ...]:
-    """By the least value, then the greatest; those without any come last."""
+    """Return the sort key: minimum, then maximum. Segments without a range come last."""
     known = _range(entry, order)
     return (True, entry.segment_id) if known is None else (False, known.lowest, known.highest, entry.segment_id)
 
@@ -112,7 +114,7 @@ def _range(entry: SegmentEntry, order: Order) -> _Range | None:
 
 
 class _Group:
-    """Neighbours that share values, or would fit into one segment."""
+    """Adjacent segments that overlap or would fit into one segment."""
 
     def __init__(self, first: SegmentEntry, order: Order, segment_bytes_max: int) -> None:
         self.entries = [first]
@@ -125,7 +127,7 @@ class _Group:
         self._highest: Any = None if known is None else known.highest
 
     def takes(self, entry: SegmentEntry) -> bool:
-        """Whether the next neighbour belongs to it; it is then one of it."""
+        """Add the next segment if it belongs to this group, and return whether it did."""
         size, scalars = self._size + entry.size_bytes, self._scalars + _scalar_bytes(entry)
         room = self._segment_bytes_max
         if size > GROUP_SEGMENTS_MAX * room or scalars > GROUP_SCALARS_MAX * room:

@@ -1,12 +1,12 @@
-"""What background work a shard wants, decided from its manifest alone.
+"""Compaction and index build policy, decided from a shard's manifest alone.
 
-Compaction aims at few, large segments, because a query pays per segment: small segments of one partition are merged
-once there are enough of them, and a segment is rewritten when deletes that it has not folded in might cover a good
-part of it, or when delete files pile up.
+Compaction aims for few, large segments, because queries have a per-segment cost. Small segments of one partition are
+merged once there are enough of them. A segment is rewritten when its unapplied deletes might cover a large part of it,
+or when delete files accumulate.
 
-An index takes far longer to build than a segment takes to merge. So none is built for a segment that a merge will
-replace: one that runs, one that can begin when those that run have ended, or, for as long as the build itself would
-take, one with rows that are still growing. Searches go through an interim index until then.
+Building an index takes far longer than merging. So no index is built for a segment that a merge will replace: a running
+merge, a merge that can start once those have finished, or (for at most the build's own duration) a future merge with
+rows that are still growing. Searches use an interim index meanwhile.
 """
 
 from __future__ import annotations
@@ -28,18 +28,21 @@ from elanus.model.timestamp import physical_ms
 from elanus.model.ttl import Expiry
 
 INDEX_ROWS_MIN: Final = 1024
-"""Segments with fewer rows are searched exactly; their index counts as finished."""
+"""Smaller segments are searched by brute force, and their index is reported as finished."""
 INDEXED_TEXT_BYTES_MIN: Final = 8 * MIB
-"""Few texts, too, get an index of their words if they are so long."""
+"""A segment with this much text gets a full-text index even if it has few rows."""
 DELETE_FILES_MAX: Final = 16
 SIZE_RATIO_MAX: Final = 4
 
 
 class CompactionPolicy(msgspec.Struct, frozen=True):
-    """`segment_bytes_max`: no merge makes a larger segment. `merge_count_min`: small segments that call for one.
-    `deleted_ratio_min`: share of deletes not folded in that calls for a rewrite. `expire_before`: rows with a timestamp
-    below it have outlived their time. `expiry`: so have rows by a time of their own. `output_ids`: fields that
-    functions fill, which a rewrite does for all rows."""
+    """Thresholds for compaction.
+
+    `segment_bytes_max`: the largest segment that a merge may produce. `merge_count_min`: the number of small segments
+    that triggers a merge. `deleted_ratio_min`: the share of unapplied deletes that triggers a rewrite. `expire_before`:
+    rows with a lower timestamp have expired (collection TTL). `expiry`: per-row TTL. `output_ids`: function output
+    fields, which a rewrite backfills for all rows.
+    """
 
     segment_bytes_max: int
     merge_count_min: int = 4
@@ -50,8 +53,10 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
 
 
 def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple[SegmentEntry, ...]]:
-    """Groups of segments, each of one partition, to be merged into one segment each. Those that were to keep within
-    some size are merged with their like only, those that were dealt out by a field with none."""
+    """Return groups of segments to merge into one segment each, each group within one partition.
+
+    Segments with a size cap merge only with others of the same cap. Clustered segments are never merged.
+    """
     plans: list[tuple[SegmentEntry, ...]] = []
     for kind in sorted({(entry.partition_id, entry.bytes_max) for entry in manifest.segments}):
         entries = [entry for entry in manifest.segments if (entry.partition_id, entry.bytes_max) == kind]
@@ -64,7 +69,7 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
 
 
 def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: CompactionPolicy) -> set[int]:
-    """Segments that can be merged with others once the merges that run, each of these segments, have ended."""
+    """Return the segments that can be merged once the running merges, given by their inputs, have finished."""
     segments = list(manifest.segments)
     for number, inputs in enumerate(merging, 1):
         gone = [entry for entry in segments if entry.segment_id in inputs]
@@ -77,9 +82,11 @@ def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: Compact
 
 
 def may_await_its_like(entry: SegmentEntry, segment_bytes_max: int, age_s: float, build_s: float) -> bool:
-    """Whether an index that takes `build_s` should wait while the segment's partition takes rows: another segment of
-    that size would be merged with it, and its newest row is younger than the build is long. So waiting never costs more
-    than the build that it may spare."""
+    """Return whether to delay an index build of `build_s` seconds while the segment's partition receives writes.
+
+    True if the segment could merge with another of its size and its newest row is younger than `build_s`. The delay
+    thus never exceeds the build that it may save.
+    """
     is_small = 2 * entry.size_bytes <= bytes_allowed(entry, segment_bytes_max)
     return is_small and not entry.clustered_by and age_s < build_s
 
@@ -87,9 +94,12 @@ def may_await_its_like(entry: SegmentEntry, segment_bytes_max: int, age_s: float
 def plan_rewrites(
     manifest: Manifest, segment_bytes_max: int, merging: Iterable[Set[int]] = ()
 ) -> list[tuple[SegmentEntry, ...]]:
-    """All segments, in groups of one partition that fit together into one: what somebody asks for by hand, who waits
-    until every segment was rewritten, those that stay alone too. The largest is joined by the smallest, as many as
-    fit; but none that was dealt out by a field, whose values are neighbours. Those that are `merging` count as one."""
+    """Plan a manual compaction: all segments, in groups of one partition that fit into one segment.
+
+    Single-segment groups are included, because the caller waits until every segment is rewritten. The largest segment
+    is filled up with the smallest ones. Clustered segments stay alone to preserve their ranges. The inputs of each
+    running merge (`merging`) count as one segment.
+    """
     plans: list[tuple[SegmentEntry, ...]] = [(entry,) for entry in manifest.segments if entry.clustered_by]
     others = [entry for entry in manifest.segments if not entry.clustered_by]
     for partition_id in sorted({entry.partition_id for entry in others}):
@@ -105,7 +115,7 @@ def plan_rewrites(
 
 
 class _Unit(NamedTuple):
-    """Segments that will be one, or one that is."""
+    """A segment, or the inputs of a running merge."""
 
     entries: tuple[SegmentEntry, ...]
     size_bytes: int
@@ -121,19 +131,21 @@ def _units(entries: Iterable[SegmentEntry], merging: Iterable[Set[int]]) -> list
 
 
 def without_segments(manifest: Manifest, segment_ids: Set[int]) -> Manifest:
-    """The manifest as if it had none of these."""
+    """Return a copy of the manifest without these segments."""
     segments = tuple(entry for entry in manifest.segments if entry.segment_id not in segment_ids)
     return msgspec.structs.replace(manifest, segments=segments)
 
 
 def bytes_allowed(entry: SegmentEntry, segment_bytes_max: int) -> int:
-    """How large a segment that replaces this one may be."""
+    """Return the maximum size of a segment that replaces this one."""
     return min(segment_bytes_max, entry.bytes_max or segment_bytes_max)
 
 
 def _alike(entries: Sequence[SegmentEntry], policy: CompactionPolicy) -> Iterator[tuple[SegmentEntry, ...]]:
-    """All segments in groups that each fit into one, the smallest first. A segment much larger than all of a group
-    together begins the next one, so that it is not rewritten for every small one that comes."""
+    """Yield size-tiered groups that each fit into one segment, smallest first.
+
+    A segment much larger than the group so far starts a new group, so that it is not rewritten for each new small one.
+    """
     group: list[SegmentEntry] = []
     size = 0
     for entry in sorted(entries, key=lambda one: (one.size_bytes, one.segment_id)):
@@ -148,7 +160,7 @@ def _alike(entries: Sequence[SegmentEntry], policy: CompactionPolicy) -> Iterato
 
 
 def unfolded(entry: SegmentEntry, manifest: Manifest) -> list[DeleteFile]:
-    """Delete files that the segment has not folded in."""
+    """Return the delete files that have not been applied to the segment's files."""
     return [file for file in manifest.deletes if file.through > entry.deletes_through]
 
 
@@ -165,13 +177,15 @@ def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPo
 
 
 def expiry_of(entry: SegmentEntry) -> int:
-    """A segment is rewritten once rows up to this timestamp have outlived their time: half of them, as far as its first
-    and last timestamp tell. What is left is rewritten when half of that has, so that a row is copied a few times."""
+    """Return the timestamp whose expiry triggers a rewrite: the midpoint of the segment's timestamps.
+
+    Each rewrite thus removes about half of the remaining rows, so a row is copied only a few times.
+    """
     return (entry.timestamp_min + entry.timestamp_max) // 2
 
 
 def row_expiry_of(entry: SegmentEntry, field_id: int) -> float:
-    """The same by the times of rows themselves, in microseconds; infinite where none is known."""
+    """Like `expiry_of`, for a per-row TTL field, in microseconds. Infinite if the field's range is unknown."""
     times = entry.ranges.get(field_id)
     if times is None or not isinstance(times.lowest, int) or not isinstance(times.highest, int):
         return math.inf
@@ -184,7 +198,7 @@ def plan_builds(
     schema: CollectionSchema,
     rows_min: int = INDEX_ROWS_MIN,
 ) -> list[tuple[SegmentEntry, IndexDefinition]]:
-    """Segments that lack an index they should have, largest first."""
+    """Return the missing (segment, index) pairs, largest segment first."""
     missing = [
         (entry, definition)
         for entry in entries
@@ -197,7 +211,7 @@ def plan_builds(
 def needs_index(
     entry: SegmentEntry, definition: IndexDefinition, schema: CollectionSchema, rows_min: int = INDEX_ROWS_MIN
 ) -> bool:
-    """Whether this segment should have a file of this index and has none that can be read."""
+    """Return whether the segment needs a file for this index and has no readable one."""
     field = schema.field_by_id(definition.field_id)
     if field is None:
         return False
@@ -213,8 +227,11 @@ def needs_index(
 def replace_segments(
     inputs: Sequence[SegmentEntry], outputs: Sequence[SegmentEntry], purge_before: int
 ) -> Callable[[Manifest], Manifest | Refused]:
-    """The edit of a finished compaction: all inputs present and unchanged but for indexes and dropped fields, then
-    outputs for inputs. These lack the rows that were gone at `purge_before`: deleted, or by their time."""
+    """Return the manifest edit that commits a compaction by replacing `inputs` with `outputs`.
+
+    All inputs must be present, and unchanged except for indexes and dropped fields. The outputs omit the rows that were
+    deleted or expired at `purge_before`.
+    """
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         names = {entry.segment_id for entry in inputs}
@@ -222,7 +239,7 @@ def replace_segments(
         if not names <= present:
             return Refused(f"segments {sorted(names - present)} are gone")
         kept = tuple(entry for entry in manifest.segments if entry.segment_id not in names)
-        # A file of texts that was handed on may have left the inputs since, its field having been dropped, and be gone.
+        # A text file reused by an output may since have been removed from the inputs, if its field was dropped.
         left = {file for entry in manifest.segments if entry.segment_id in names for file in entry.text_files}
         gone = {file for entry in inputs for file in entry.text_files} - left
         segments = (*kept, *(_without_texts(entry, gone) for entry in outputs))
@@ -232,7 +249,7 @@ def replace_segments(
             manifest,
             segments=segments,
             deletes=tuple(file for file in manifest.deletes if file.through > folded),
-            # Nothing deleted is above what the manifest covers, so that a pinned read of an idle shard stays possible.
+            # Capped at the manifest's last timestamp, which no delete exceeds, so pinned reads of an idle shard work.
             readable_from=max(manifest.readable_from, min(purge_before, manifest.timestamp_max)),
             expired_us=max(manifest.expired_us, 1000 * physical_ms(purge_before)),
         )
@@ -248,7 +265,7 @@ def _without_texts(entry: SegmentEntry, gone: Set[FileRef]) -> SegmentEntry:
 def add_index(
     segment_id: int, file: IndexFile, definitions: Sequence[IndexDefinition]
 ) -> Callable[[Manifest], Manifest | Refused]:
-    """The edit of a finished build; a file that could not be read and dropped indexes leave with it."""
+    """Return the manifest edit that commits an index build. It also removes unreadable files and dropped indexes."""
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         entry = manifest.segment(segment_id)
@@ -266,19 +283,24 @@ def add_index(
 
 
 class Defined(NamedTuple):
-    """What a segment may have files of."""
+    """A collection's current fields and indexes, for which segments may have files."""
 
     schema: CollectionSchema
     indexes: Sequence[IndexDefinition]
 
     def has_left(self, field_id: int) -> bool:
-        """Whether a field of that id was dropped. One that is unknown may be on its way: shards hear of it first."""
+        """Return whether the field was dropped.
+
+        A higher, unknown id may be a new field, which shards learn of first.
+        """
         return field_id < self.schema.next_field_id and self.schema.field_by_id(field_id) is None
 
 
 def has_dropped(manifest: Manifest, defined: Defined) -> bool:
-    """Whether a segment has a file of its own for something that was dropped: an index, or a field's vectors or texts.
-    Scalars share one file, which a compaction writes without those that are gone."""
+    """Return whether a segment has a separate file for a dropped index, vector field or text field.
+
+    Scalar fields share one file, which the next compaction rewrites without the dropped ones.
+    """
     wanted = {definition.index_id for definition in defined.indexes}
     return any(
         any(file.index_id not in wanted for file in entry.indexes)
@@ -288,7 +310,7 @@ def has_dropped(manifest: Manifest, defined: Defined) -> bool:
 
 
 def drop_files(defined: Defined) -> Callable[[Manifest], Manifest | Refused]:
-    """The edit by which such files leave."""
+    """Return the manifest edit that removes the files of dropped indexes and fields."""
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         wanted = {definition.index_id for definition in defined.indexes}

@@ -1,40 +1,38 @@
-"""Garbage collection: deletes files that no manifest names, nor ever will. There are two kinds.
+"""Garbage collection: deletes files that no manifest references or ever will. There are two kinds.
 
-Files that a manifest named once. The coordinator remembers every file named by a manifest that it has seen. When
-neither the committed manifest nor the one before it names a file any more, it is deleted, as soon as no read can still
-use it.
+Formerly referenced files. The coordinator remembers every file in the manifests that it has seen. Once neither the
+committed manifest nor its predecessor references a file, it is deleted as soon as no read can still use it.
 
-Files that no manifest ever named. A writer left them that died, or lost to another, after writing and before
-committing. The name of a file tells under which right it was to be committed (`paths.Right`). It is garbage once that
-right is gone, so that no commit can name it any more:
+Orphaned files, left by a writer that crashed or lost a race between writing and committing. A file's name contains the
+fencing token under which it was to be committed (`paths.Right`). It is garbage once that token is invalid, because then
+no commit can reference it:
 
-- that of a channel's owner, when the channel was opened under a higher term, since every commit compares the term;
-- that of an earlier coordinator and the tasks it gave out, as soon as this one is elected, since every commit compares
-  the election;
-- that of a task which this coordinator gave out, when it has given the attempt up: only it would have committed the
-  file.
+- a channel owner's token, once the channel has opened under a higher term, since every commit compares the term;
+- the token of an earlier leader and its tasks, once this coordinator is elected, since every commit compares the
+  election key;
+- the token of one of this coordinator's tasks, once it has abandoned the attempt, since only it would have committed
+  the file.
 
-To find these, a shard's folder is listed first, then it is decided which rights are gone, and the manifests are read
-last. Rights never come back, so a file that the manifests do not name then will never be named; this holds even if this
-coordinator was replaced meanwhile. A shard's folder is listed when this coordinator begins, when the shard's channel
-has a new term, when a task was given up, and now and then, for files of writers that were very late.
+To find orphans, the collector first lists a shard's directory, then determines which tokens are invalid, and reads the
+manifests last. Tokens never become valid again, so a file that the manifests do not reference then never will be, even
+if this coordinator was replaced meanwhile. A shard's directory is listed when this coordinator takes over, when its
+channel gets a new term, when a task is abandoned, and periodically, to catch very late writers.
 
-When a collection is dropped, every right on its files ends: no pointer is left that a commit could move, and ids are
-never used again. The transaction that removes its last record stores a mark, `Dropped`, by which files that are written
-later are known as garbage. A folder without a mark is left alone, even if the catalog does not know its collection.
-Only the newest marks are kept.
+Dropping a collection invalidates all tokens for its files: no manifest pointer remains to commit to, and ids are never
+reused. The transaction that removes its last record stores a `Dropped` tombstone, which identifies files written later
+as garbage. A directory without a tombstone is left alone, even if the catalog does not know its collection. Only the
+newest tombstones are retained.
 
-A moment that somebody copies (`keeping`) keeps the files that it names, whatever becomes of their collection. While one
-is taken, nothing is deleted that a manifest named: what is decided to be garbage before that is named by no manifest
-that the moment can hold.
+A backup point pins the files it references (`backup.file_pins`), even if their collection is dropped. During its
+capture, no formerly referenced file is deleted; files classified as garbage earlier appear in no manifest that it can
+include.
 
-Age is never a reason to delete. And nothing is deleted if the meta store may be older than the files, as after a
-restore from a backup: when it holds no catalog at all, or when a file's name has a higher term, coordinator's number or
-version than it knows. A term counts only after the channel was opened under it, which fails on a log newer than the
-meta store.
+Age is never a reason to delete. Nothing is deleted if the meta store may be older than the files, as after restoring it
+from a backup: that is, if it has no catalog, or if a file name has a higher term, leader number or version than it
+knows. A term counts only once the channel has opened under it, which fails if the WAL is newer than the meta store.
 
-A standalone server has it simpler: before it opens any channel, every file was written by an earlier process. So one
-look at the start finds all garbage, folders of unknown collections included.
+A standalone server is simpler: before it opens any channel, every file comes from an earlier process. So one scan at
+startup finds all garbage, including directories of unknown collections.
 """
 
 from __future__ import annotations
@@ -67,21 +65,23 @@ from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 
 GIVEN_UP_MAX: Final = 4096
-"""Attempts that are remembered; the files of older ones are deleted by the next coordinator."""
+"""Abandoned attempts to remember; the next leader deletes the files of older ones."""
 DROPPED_MAX: Final = 1024
-"""Marks that are kept; files that are written later for a collection without one are never deleted."""
+"""Tombstones to retain; late files of a collection without one are never deleted."""
 ANY_VERSION: Final = 1 << 62
 
 
 def files_of(manifest: Manifest) -> set[str]:
-    """Keys of all objects a manifest names."""
+    """Return the keys of all objects that a manifest references."""
     return {file.key for file in manifest.files}
 
 
 @dataclass(frozen=True, slots=True)
 class Stock:
-    """What is known of a shard's writers: the term under which its channel is open, this lead, the manifest's version,
-    and the tokens of this lead's tasks that were given up."""
+    """The fencing state of a shard's writers.
+
+    Holds the channel's open term, this leader's number, the manifest version, and the tokens of abandoned tasks.
+    """
 
     term: int
     lead: int
@@ -89,7 +89,7 @@ class Stock:
     given_up: Container[str]
 
     def over(self, keys: Iterable[str]) -> set[str]:
-        """Those whose writers can commit no more."""
+        """Return the keys whose writers can no longer commit."""
         return {key for key in keys if self._is_over(paths.token_of(key) or "")}
 
     def _is_over(self, token: str) -> bool:
@@ -99,11 +99,11 @@ class Stock:
         return right.number < self._newest(right) or token in self.given_up
 
     def _newest(self, right: paths.Right) -> int:
-        """The number of the newest right of that kind."""
+        """Return the current number for this kind of fencing token."""
         return self.term if right.committer is paths.Committer.OWNER else self.lead
 
     def newer(self, keys: Iterable[str]) -> str | None:
-        """One that the meta store, if it is whole, must know of and does not."""
+        """Return a key that is newer than the meta store, which shows that the meta store is stale; else None."""
         return next((key for key in keys if self._is_newer(key)), None)
 
     def _is_newer(self, key: str) -> bool:
@@ -114,10 +114,10 @@ class Stock:
 
 
 class Collector:
-    """See the module's head."""
+    """Finds and deletes unreferenced files in the object store."""
 
     def __init__(self, context: CoordinatorContext, guard: Compare, open_term: Callable[[str], int]) -> None:
-        """`open_term`: the term under which a channel is open now, 0 while it is not."""
+        """`open_term` returns the term under which a channel is open, or 0."""
         self._runtime = context.runtime
         self._meta = context.meta
         self._objects = context.objects
@@ -126,28 +126,28 @@ class Collector:
         self._known: dict[str, set[str]] = {}
         self._seen_version: dict[str, int] = {}
         self._newest: dict[str, tuple[str, set[str]]] = {}
-        """The newest manifest seen of each shard, and what it names."""
+        """The key and the referenced files of each shard's newest seen manifest."""
         self._events = context.events
         self._lead = context.right.number
         self._open_term = open_term
         self._due: set[str] = set()
         self._given_up: dict[str, None] = {}
         self._kept: dict[int, dict[str, set[str]]] = {}
-        """What each moment keeps, by shard."""
+        """Pinned keys by backup point and shard."""
         self._rests = 0
         self._expected: set[int] = set()
-        """Collections that are to come, with files that were brought."""
+        """Ids of collections being restored, whose files arrive before their records."""
         self._described: set[str] = set()
-        """Files that say what moments keep and restores make."""
+        """Keys of backup manifests and restore plans."""
 
     async def start(self, catalog: Catalog) -> None:
-        """Take stock before any writer starts; what belongs to no collection at all goes at once."""
+        """List all files before any writer starts, and delete those that belong to no collection."""
         if not catalog.collections:
             return
         for key in await self._objects.list(paths.COLLECTIONS_PREFIX):
             parts = key.split("/")
             if len(parts) < 3:
-                if key not in self._described:  # Power loss brings back what was deleted last.
+                if key not in self._described:  # A power loss can undo recent deletions.
                     await self._objects.delete(key)
                 continue
             if int(parts[1]) in catalog.collections or int(parts[1]) in self._expected:
@@ -156,20 +156,20 @@ class Collector:
                 await self._objects.delete(key)
 
     def look(self, vchannels: Iterable[str]) -> None:
-        """Files that no manifest names may lie in these shards' folders."""
+        """Schedule these shards' directories to be scanned for orphaned files."""
         self._due.update(vchannels)
 
     def give_up(self, vchannel: str, token: str) -> None:
-        """What this lead's task of that token wrote will never be committed."""
+        """Mark the files written under an abandoned task's token as garbage."""
         self._given_up[token] = None
         while len(self._given_up) > GIVEN_UP_MAX:
             del self._given_up[next(iter(self._given_up))]
         self.look((vchannel,))
 
-    # --- moments and restores ---------------------------------------------------------------------------------------
+    # --- backups and restores ---------------------------------------------------------------------------------------
     @contextmanager
     def resting(self) -> Iterator[None]:
-        """Within it no file is deleted that a manifest named when it began, or names meanwhile."""
+        """Suspend deletion of files that a manifest references on entry or at any time within the block."""
         self._rests += 1
         try:
             yield
@@ -177,27 +177,27 @@ class Collector:
             self._rests -= 1
 
     def keep(self, moment_id: int, described_by: str, keys: Iterable[str]) -> None:
-        """Delete none of these files until the moment is let go."""
+        """Pin these files until `let_go` is called for the backup point."""
         self._described.add(described_by)
         kept = self._kept.setdefault(moment_id, {})
         for key in keys:
             kept.setdefault(paths.shard_of(key) or "", set()).add(key)
 
     def let_go(self, moment_id: int) -> set[int]:
-        """The collections whose files the moment has kept; they are to be looked at."""
+        """Unpin a backup point's files. Return the ids of their collections, which need collecting."""
         kept = self._kept.pop(moment_id, {})
         for vchannel in kept:
             self._seen_version.pop(vchannel, None)
         return {paths.collection_of(next(iter(keys))) for keys in kept.values()}
 
     def expect(self, described_by: str, collection_ids: Iterable[int]) -> None:
-        """Files of these collections may lie there before the collections do."""
+        """Protect the files of collections that are being restored and are not yet in the catalog."""
         self._described.add(described_by)
         self._expected.update(collection_ids)
 
     # --- collecting -------------------------------------------------------------------------------------------------
     async def collect(self, collection: Collection, placement: Placement) -> bool:
-        """Delete what is garbage now in one collection; False when something must wait for readers."""
+        """Delete one collection's garbage. Return False if some of it must wait for readers."""
         if collection.state is CollectionState.DROPPING:
             if self._rests:
                 return False
@@ -212,11 +212,11 @@ class Collector:
         return settled
 
     async def _take_stock(self, collection_id: int, vchannel: str) -> None:
-        """Learn of files whose writers can commit no more; those that are named are told apart afterwards."""
+        """Find files whose writers can no longer commit. Referenced ones are filtered out later."""
         pchannel = pchannel_of(vchannel)
         term = self._open_term(pchannel)
         if not term:
-            return  # Looked at when it is open.
+            return  # Scanned once the channel is open.
         keys = await self._objects.list(paths.shard_prefix(collection_id, vchannel))
         pointer = await fetch(self._meta, ShardPointer, shard_key(vchannel))
         if pointer is None or self._open_term(pchannel) != term:
@@ -234,7 +234,7 @@ class Collector:
         newest = self._manifests.recent.newest(vchannel)
         if newest is not None and self._seen_version.get(vchannel) == newest.pointer.record.version:
             return True
-        # What is deleted rests on a fresh read.
+        # Deletion decisions must use a fresh read, not the cache.
         head = await self._manifests.read(vchannel)
         if head is None or self._seen_version.get(vchannel) == head.pointer.record.version:
             return True
@@ -253,14 +253,14 @@ class Collector:
         return True
 
     async def _live(self, manifest: Manifest, pointer: ShardPointer) -> set[str]:
-        """What the committed manifest and the one before it name, and themselves."""
+        """Return the keys of the committed manifest, its predecessor, and the files that they reference."""
         newest = files_of(manifest) | {pointer.file.key}
         before = await self._named_before(pointer)
         self._newest[pointer.vchannel] = (pointer.file.key, newest)
         return newest | before
 
     async def _named_before(self, pointer: ShardPointer) -> set[str]:
-        """What the manifest before the committed one names, and itself. It was often the committed one last time."""
+        """Return the keys of the previous manifest and its files, often cached from the last run."""
         if pointer.previous is None:
             return set()
         key, named = self._newest.get(pointer.vchannel, ("", set[str]()))
@@ -270,7 +270,7 @@ class Collector:
         return files_of(decode(Manifest, data, pointer.previous.key)) | {pointer.previous.key}
 
     async def _remove_collection(self, collection: Collection) -> None:
-        """The end of a drop: files first, then the records that would find them again."""
+        """Complete a drop: delete the files first, then the records needed to find them."""
         for key in await self._objects.list(paths.collection_prefix(collection.collection_id)):
             await self._objects.delete(key)
         for vchannel in collection.vchannels:
@@ -289,7 +289,7 @@ class Collector:
             await run(self._meta, combine((remove(record), mark)), (self._guard,))
 
     async def collect_dropped(self) -> bool:
-        """Delete what was written for dropped collections since; False when a channel has to be open first."""
+        """Delete late files of dropped collections. Return False if a channel must open first."""
         marks = await fetch_all(self._meta, Dropped, DROPPED)
         settled = True
         for mark in marks[-DROPPED_MAX:]:
@@ -299,7 +299,7 @@ class Collector:
         return settled
 
     async def _collect_folder(self, collection_id: int) -> bool:
-        """What a dropped collection's folder holds, unless something there says that the meta store is not whole."""
+        """Delete a dropped collection's files, unless one of them shows that the meta store is stale."""
         keys = await self._objects.list(paths.collection_prefix(collection_id))
         vchannels = {vchannel for key in keys if (vchannel := paths.shard_of(key)) is not None}
         terms = {vchannel: self._open_term(pchannel_of(vchannel)) for vchannel in vchannels}

@@ -1,10 +1,8 @@
-"""What an import does to the manifests of its collection's shards, as edits for `meta.manifests`.
+"""The manifest edits of a bulk import, for `meta.manifests`. All of them are idempotent.
 
-From its beginning an import is open in each manifest. Its segments gather there unseen, named so that the collector
-leaves them alone, until one commit moves them to the others in all shards. Deletes that came since the beginning stay
-in the manifest meanwhile: they hide rows of the import, too.
-
-Every edit does nothing when it was done before.
+An import is open in each shard's manifest from the start. Its segments accumulate there, invisible to reads but
+referenced so that the collector spares them, until one commit publishes them in all shards. Delete files written since
+the start stay in the manifest meanwhile, because they also apply to imported rows.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from elanus.model.segment import IndexFile, Manifest, OpenImport, SegmentEntry
 
 
 def opened(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
-    """The import begins."""
+    """Return the edits that open an import."""
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         if manifest.open_import(job_id) is not None:
@@ -31,7 +29,7 @@ def opened(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
 
 
 def marked(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit]:
-    """The timestamps of its rows in each shard."""
+    """Return the edits that set the timestamp of the imported rows in each shard."""
 
     def mark(timestamp: int) -> Callable[[Manifest], Manifest | Refused]:
         def change(one: OpenImport) -> OpenImport:
@@ -43,7 +41,7 @@ def marked(job_id: int, timestamps: Mapping[str, int]) -> list[ShardEdit]:
 
 
 def taken_in(job_id: int, group: int, vchannels: Sequence[str], made: Sequence[ImportedSegment]) -> list[ShardEdit]:
-    """All rows of a group of files are in these segments."""
+    """Return the edits that add the segments holding all rows of one file group."""
 
     def add(vchannel: str) -> Callable[[Manifest], Manifest | Refused]:
         entries = tuple(one.entry for one in made if one.vchannel == vchannel)
@@ -59,7 +57,7 @@ def taken_in(job_id: int, group: int, vchannels: Sequence[str], made: Sequence[I
 
 
 def indexed(job_id: int, vchannel: str, segment_id: int, file: IndexFile) -> ShardEdit:
-    """One of its segments has an index."""
+    """Return the edit that adds an index file to an imported segment."""
 
     def with_index(entry: SegmentEntry) -> SegmentEntry:
         if entry.segment_id != segment_id or any(known.index_id == file.index_id for known in entry.indexes):
@@ -73,7 +71,7 @@ def indexed(job_id: int, vchannel: str, segment_id: int, file: IndexFile) -> Sha
 
 
 def shown(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
-    """Its segments stand among the others; those of partitions that were dropped meanwhile are left out."""
+    """Return the edits that publish the import's segments, except those of partitions dropped meanwhile."""
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         one = manifest.open_import(job_id)
@@ -86,7 +84,7 @@ def shown(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
 
 
 def given_up(job_id: int, vchannels: Sequence[str]) -> list[ShardEdit]:
-    """Nothing is left of it."""
+    """Return the edits that remove an aborted import."""
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         return manifest if manifest.open_import(job_id) is None else _without(manifest, job_id)

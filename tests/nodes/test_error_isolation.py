@@ -22,7 +22,7 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.nodes.coordinator.api import decorators
+from elanus.nodes.coordinator.api import base
 from elanus.nodes.coordinator.metadata import ddl
 from elanus.nodes.coordinator.metadata.ddl import ShardDdl
 from elanus.nodes.coordinator.metadata.ddl_intents import CreateCollection
@@ -60,8 +60,8 @@ class Faults:
         self.place = -1
         self.was_there = False
         self.reported: list[str] = []
-        self._to_the_end = decorators.to_the_end
-        monkeypatch.setattr(decorators, "to_the_end", self._broken)
+        self._to_the_end = base.to_the_end
+        monkeypatch.setattr(base, "to_the_end", self._broken)
 
     async def _broken(self, lead: Any, steps: Any, name: str) -> None:
         place, self.place = self.place, -1

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.model.resource_groups import DEFAULT_GROUP_CONFIG, DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
-from elanus.nodes.coordinator.balance.group_assignment import accepts, group_nodes
+from elanus.nodes.coordinator.balance.group_reconciler import accepts, group_nodes
 
 NAMES = (DEFAULT_RESOURCE_GROUP, "a", "b", "c")
 LABELS = st.sampled_from([{}, {"disk": "fast"}, {"disk": "fast", "zone": "1"}, {"zone": "1"}])

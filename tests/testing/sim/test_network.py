@@ -8,7 +8,7 @@ import pytest
 
 from elanus.base.errors import InvariantError
 from elanus.model.requests import ListCollectionsRequest
-from elanus.nodes.coordinator.coordinator import Coordinator
+from elanus.nodes.coordinator.api.collections import CollectionDdl
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 
 
@@ -21,6 +21,6 @@ def test_a_role_that_raises_what_none_may_fails_the_run(raised: Exception, monke
     async def scenario(cluster: VirtualCluster) -> None:
         await cluster.proxy.list_collections(ListCollectionsRequest())
 
-    monkeypatch.setattr(Coordinator, "list_collections", broken)
+    monkeypatch.setattr(CollectionDdl, "list_collections", broken)
     with pytest.raises(AssertionError, match="of its own making"):
         simulate(scenario, seed=3)

@@ -1,372 +1,82 @@
-"""The coordinator's calls: implements `contracts.Coordinator` over a `Leader`. DDL runs one call at a time."""
+"""The coordinator role: composes the services in `api/`, and activates them when this process is elected."""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
 
-import msgspec
-
-from elanus.base.limits import COLLECTION_COUNT_MAX, PARTITION_COUNT_MAX
-from elanus.functions.changes import with_changed_function
-from elanus.functions.schema_changes import changed_schema, index_of, with_fields
-from elanus.meta.catalog import replace
-from elanus.meta.records import Collection
-from elanus.model.errors import (
-    AliasNameConflictError,
-    AliasNotFoundError,
-    BadParameterError,
-    CollectionLimitError,
-    RequestError,
-    UnsupportedError,
-)
-from elanus.model.index import IndexDefinition
-from elanus.model.requests import (
-    AddFieldRequest,
-    AlterPropertiesRequest,
-    ChangeFunctionRequest,
-    CollectionReply,
-    CollectionRequest,
-    CompactionState,
-    CompactReply,
-    CompactRequest,
-    CreateCollectionRequest,
-    ListCollectionsRequest,
-    PartitionInfo,
-    PartitionRequest,
-    RenameCollectionRequest,
-    SegmentInfo,
-)
-from elanus.model.schema import (
-    CONSISTENCY_PROPERTY,
-    DEFAULT_DATABASE,
-    DEFAULT_PARTITION,
-    DYNAMIC_FIELD_PROPERTY,
-    CollectionSchema,
-)
-from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
-from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.coordinator.api import describe
-from elanus.nodes.coordinator.api.aliases import Aliases
-from elanus.nodes.coordinator.api.databases import Databases
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
-from elanus.nodes.coordinator.api.imports import ImportCalls
-from elanus.nodes.coordinator.api.indexes import Indexes, is_same_index
-from elanus.nodes.coordinator.api.loads import Loads
+from elanus.nodes.coordinator.api.aliases import AliasDdl
+from elanus.nodes.coordinator.api.backups import Backups
+from elanus.nodes.coordinator.api.base import DdlRunner
+from elanus.nodes.coordinator.api.collections import CollectionDdl
+from elanus.nodes.coordinator.api.compaction import Compaction
+from elanus.nodes.coordinator.api.databases import DatabaseDdl
+from elanus.nodes.coordinator.api.imports import BulkImport
+from elanus.nodes.coordinator.api.indexes import Indexing
+from elanus.nodes.coordinator.api.loads import QueryViews
+from elanus.nodes.coordinator.api.nodes import ChannelAssignment, Timestamps
+from elanus.nodes.coordinator.api.partitions import PartitionDdl
+from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.api.resource_groups import ResourceGroups
 from elanus.nodes.coordinator.api.snapshot_exports import SnapshotExports
-from elanus.nodes.coordinator.backup.restores import new_vchannels
-from elanus.nodes.coordinator.metadata.alter import (
-    altered,
-    with_altered_field,
-    with_dynamic_field,
-    without_dynamic_field,
-)
-from elanus.nodes.coordinator.metadata.ddl import check_size, with_schema
-from elanus.nodes.coordinator.metadata.ddl_intents import (
-    AlterSchema,
-    CreateCollection,
-    CreatePartition,
-    DropCollection,
-    DropPartition,
-    TruncateCollection,
-)
-from elanus.nodes.protocols.contracts import CollectionView, Range
-from elanus.rows.schema import UNCLUSTERED_TYPES
-
-DESCRIPTION_PROPERTY: Final = "collection.description"
-PARTITION_KEY_PARTITIONS: Final = 16
-UNORDERED_TYPES: Final = UNCLUSTERED_TYPES | {DataType.ARRAY, DataType.JSON, DataType.GEOMETRY}
-MAX_COLLECTIONS: Final = "database.max.collections"
-"""Property of a database."""
+from elanus.nodes.coordinator.api.snapshots import Snapshots
+from elanus.nodes.coordinator.election import Lead
+from elanus.nodes.coordinator.enforcement.rate_limit_shares import Allotment
+from elanus.nodes.coordinator.leader import Leader
+from elanus.nodes.protocols import contracts
+from elanus.nodes.protocols.facade import bind_calls
 
 
-class Coordinator(Aliases, Databases, ImportCalls, Indexes, Loads, ResourceGroups, SnapshotExports):
-    """See the module's head."""
+class Coordinator:
+    """Implements `contracts.Coordinator`: each call of the contract is bound to the one service that defines it."""
 
-    # --- identity and time ------------------------------------------------------------------------------------------
-    async def allocate_ids(self, count: int) -> Range:
-        return await self.leader.ids.allocate(count)
-
-    async def allocate_timestamps(self) -> Range:
-        return await self.leader.oracle.window()
-
-    async def report_failed(self, pchannel: str, term: int) -> None:
-        self.leader.channels.report_failed(pchannel, term)
-
-    # --- collections ------------------------------------------------------------------------------------------------
-    @confirmed
-    async def describe(self, request: CollectionRequest) -> CollectionView:
-        return describe.view(self.leader, self.leader.catalog.collection(request).record)
-
-    @confirmed
-    async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]:
-        database = self.leader.catalog.database(request.database).record
-        replies = [
-            describe.reply(self.leader, record) for record in self.leader.catalog.in_database(database.database_id)
-        ]
-        return tuple(
-            reply
-            for reply in replies
-            if (not request.names or reply.name in request.names)
-            and (not request.only_loaded or reply.loaded_percentage >= 0)
+    def __init__(self, make: Callable[[Lead], Leader]) -> None:
+        self._make = make
+        self._ddl = ddl = DdlRunner()
+        self.is_started = False
+        access, indexing, views = AccessControl(ddl), Indexing(ddl), QueryViews(ddl)
+        backups = Backups(ddl, access)
+        self._snapshots = Snapshots(ddl, backups)
+        self._exports = SnapshotExports(ddl, self._snapshots)
+        services = (
+            DatabaseDdl(ddl, access, views),
+            CollectionDdl(ddl, access, indexing, views),
+            PartitionDdl(ddl),
+            AliasDdl(ddl),
+            access,
+            Timestamps(ddl),
+            ChannelAssignment(ddl),
+            views,
+            ResourceGroups(ddl),
+            Compaction(ddl),
+            indexing,
+            BulkImport(ddl),
+            backups,
+            self._snapshots,
+            self._exports,
         )
+        bind_calls(self, contracts.Coordinator, services)
 
-    @uninterrupted
-    async def create_collection(self, request: CreateCollectionRequest) -> None:
-        async with self.defining():
-            leader, name = self.leader, request.schema.name
-            database = leader.catalog.database(request.database).record
-            if (database.database_id, name) in leader.catalog.aliases:
-                raise AliasNameConflictError(
-                    database.name,
-                    name,
-                    prefix=f"collection name [{name}] conflicts with an existing alias, please choose a unique name",
-                )
-            existing = leader.catalog.find(database.database_id, name)
-            if existing is not None:
-                check_same(existing.record, request)
-                await self.leader.confirm()
-                return
-            limit = min(COLLECTION_COUNT_MAX, int(database.properties.get(MAX_COLLECTIONS, COLLECTION_COUNT_MAX)))
-            if len(leader.catalog.in_database(database.database_id)) >= limit:
-                raise CollectionLimitError(limit)
-            collection = await self._new_collection(request, database.database_id)
-            check_size(collection)
-            intent_id = (await leader.ids.allocate(1)).first
-            await leader.ddl.begin(intent_id, CreateCollection(collection))
-            await self.changed(collection.collection_id)
+    @property
+    def leader(self) -> Leader:
+        """The state of this process as the active coordinator. Raises NotLeadingError on a standby."""
+        return self._ddl.leader
 
-    async def _new_collection(self, request: CreateCollectionRequest, database_id: int) -> Collection:
-        leader = self.leader
-        names = [DEFAULT_PARTITION]
-        if request.schema.partition_key is not None:
-            count = request.partition_count or PARTITION_KEY_PARTITIONS
-            names = [f"{DEFAULT_PARTITION}_{number}" for number in range(count)]
-        ids = await leader.ids.allocate(1 + len(names))
-        created = await leader.oracle.next()
-        return Collection(
-            collection_id=ids.first,
-            database_id=database_id,
-            name=request.schema.name,
-            schema=request.schema,
-            vchannels=new_vchannels(leader.pchannels, ids.first, request.shard_count),
-            partitions=tuple(PartitionInfo(ids.first + 1 + number, name, created) for number, name in enumerate(names)),
-            consistency_level=request.consistency_level,
-            created_timestamp=created,
-            updated_timestamp=created,
-            properties=request.properties,
-        )
+    async def take_over(self, lead: Lead) -> None:
+        """Become the active coordinator. Reads are served once the catalog is read, DDL once everything has started."""
+        async with self._ddl.lock:
+            leader = self._make(lead)
+            await leader.prepare()
+            self._ddl.active = leader
+            allotment = Allotment(leader.context.runtime.clock, leader.peers)
+            leader.tasks.spawn(allotment.follow(), name="allotment of limits")
+            await leader.start()
+            self.is_started = True
+        await self._snapshots.resume()
+        await self._exports.resume()
 
-    @uninterrupted
-    async def drop_collection(self, request: CollectionRequest) -> None:
-        async with self.defining():
-            leader = self.leader
-            collection = leader.catalog.collection(request).record
-            aliases = leader.catalog.aliases_of(collection.collection_id)
-            if request.collection in aliases:
-                raise AliasNotFoundError(
-                    request.database or DEFAULT_DATABASE,
-                    request.collection,
-                    prefix=f"cannot drop the collection via alias = {request.collection}",
-                )
-            if aliases:
-                raise RequestError(
-                    f"unable to drop the collection [{collection.name}] because it has associated aliases "
-                    f"[{' '.join(aliases)}], please remove all aliases before dropping the collection"
-                )
-            intent_id = (await leader.ids.allocate(1)).first
-            await leader.ddl.begin(intent_id, DropCollection(collection.collection_id))
-            await self.changed(collection.collection_id)
-            await self.tell_grants()
-
-    @uninterrupted
-    async def rename_collection(self, request: RenameCollectionRequest) -> None:
-        async with self.defining():
-            catalog = self.leader.catalog
-            database = catalog.database(request.database).record
-            target = catalog.database(request.new_database).record if request.new_database else database
-            if (database.database_id, request.collection) in catalog.aliases:
-                raise RequestError(f"unsupported use an alias to rename collection, alias:{request.collection}")
-            stored = catalog.collection(request)
-            if target.database_id == database.database_id and request.new_name == stored.record.name:
-                raise BadParameterError("collection name or database name should be different")
-            if (target.database_id, request.new_name) in catalog.aliases:
-                raise RequestError(f"cannot rename collection to an existing alias: {request.new_name}")
-            if catalog.is_name(target.database_id, request.new_name):
-                duplicate = f"{target.name}:{request.new_name}"
-                raise RequestError(f"duplicated new collection name {duplicate} with other collection name or alias")
-            schema = msgspec.structs.replace(stored.record.schema, name=request.new_name)
-            renamed = msgspec.structs.replace(
-                stored.record,
-                name=request.new_name,
-                database_id=target.database_id,
-                schema=schema,
-                updated_timestamp=await self.leader.oracle.next(),
-            )
-            grants = await self.moved_grants((database.name, stored.record.name), (target.name, request.new_name))
-            await self.commit(replace(stored, renamed) + grants, renamed.collection_id)
-            await self.changed(renamed.collection_id)
-            await self.tell_grants()
-
-    @uninterrupted
-    async def alter_collection(self, request: AlterPropertiesRequest) -> None:
-        async with self.defining():
-            record = self.leader.catalog.collection(request).record
-            if request.index_name:
-                await self.alter_index(record, request)
-                return
-            if request.field:
-                await self._alter_field(record, request)
-                return
-            if DYNAMIC_FIELD_PROPERTY in request.properties:
-                wanted = request.properties[DYNAMIC_FIELD_PROPERTY].lower() == "true"
-                if wanted != record.schema.enable_dynamic_field:
-                    change = with_dynamic_field if wanted else without_dynamic_field
-                    await self._alter_schema(record, change(record.schema))
-                return
-            await self._alter_properties(record, request)
-
-    async def _alter_properties(self, record: Collection, request: AlterPropertiesRequest) -> None:
-        """The description and the consistency level are asked for as properties, and are none."""
-        changes: dict[str, object] = {}
-        properties = altered(record.properties, request.properties, request.delete_keys)
-        if DESCRIPTION_PROPERTY in properties:
-            description = properties.pop(DESCRIPTION_PROPERTY)
-            changes["schema"] = msgspec.structs.replace(record.schema, description=description)
-        level = ConsistencyLevel.named(request.properties.get(CONSISTENCY_PROPERTY, ""))
-        if level is not None:
-            changes["consistency_level"] = level
-        properties.pop(CONSISTENCY_PROPERTY, None)
-        new = msgspec.structs.replace(record, properties=properties, **changes)
-        check_size(new)  # before anything else is changed
-        load = self.preset_load(new, self.leader.catalog.database_properties(record.database_id))
-        if load is not None:
-            await self.serve(load)
-        await self.replace(record.collection_id, properties=properties, **changes)
-
-    @uninterrupted
-    async def add_field(self, request: AddFieldRequest) -> None:
-        async with self.defining():
-            record = self.leader.catalog.collection(request).record
-            await self._alter_schema(record, with_fields(record.schema, (request.field,)))
-
-    @uninterrupted
-    async def change_function(self, request: ChangeFunctionRequest) -> None:
-        async with self.defining():
-            record = self.leader.catalog.collection(request).record
-            indexed = {index.field_id for index in record.indexes}
-            await self._alter_schema(record, with_changed_function(record.schema, request, indexed))
-
-    @uninterrupted
-    async def change_schema(self, request: ChangeSchemaRequest) -> None:
-        async with self.defining():
-            record = self.leader.catalog.collection(request).record
-            change = request.change
-            schema = changed_schema(record.schema, change, record.properties)
-            index = None
-            if isinstance(change, AddFunctionField | AddIndexedField):
-                index = index_of(schema, change, (await self.leader.ids.allocate(1)).first)
-                is_same_index(record, index)  # refuses a name that another one has
-            await self._alter_schema(record, schema, index)
-
-    async def _alter_schema(
-        self, record: Collection, schema: CollectionSchema, index: IndexDefinition | None = None
-    ) -> None:
-        """A schema with other fields: every shard must know it before rows of it are written."""
-        leader = self.leader
-        newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
-        intent_id = (await leader.ids.allocate(1)).first
-        change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index)
-        check_size(with_schema(record, change))
-        await leader.ddl.begin(intent_id, change)
-        await self.changed(record.collection_id)
-
-    @uninterrupted
-    async def truncate_collection(self, request: CollectionRequest) -> None:
-        async with self.defining():
-            leader = self.leader
-            record = leader.catalog.collection(request).record
-            ids = await leader.ids.allocate(1 + len(record.partitions))
-            partitions = tuple(
-                msgspec.structs.replace(partition, partition_id=ids.first + 1 + number)
-                for number, partition in enumerate(record.partitions)
-            )
-            await leader.ddl.begin(ids.first, TruncateCollection(record.collection_id, partitions))
-            await self.changed(record.collection_id)
-        await leader.reconcile(record.collection_id)
-
-    async def _alter_field(self, record: Collection, request: AlterPropertiesRequest) -> None:
-        await self.replace(record.collection_id, schema=with_altered_field(record.schema, request))
-
-    # --- partitions -------------------------------------------------------------------------------------------------
-    @uninterrupted
-    async def create_partition(self, request: PartitionRequest) -> None:
-        async with self.defining():
-            leader = self.leader
-            record = leader.catalog.collection(request).record
-            if any(partition.name == request.partition for partition in record.partitions):
-                await self.leader.confirm()
-                return
-            if len(record.partitions) >= PARTITION_COUNT_MAX:
-                raise BadParameterError(
-                    f"partition number ({len(record.partitions)}) exceeds max configuration ({PARTITION_COUNT_MAX})"
-                )
-            ids = await leader.ids.allocate(2)
-            partition = PartitionInfo(ids.first, request.partition, await leader.oracle.next())
-            check_size(msgspec.structs.replace(record, partitions=(*record.partitions, partition)))
-            await leader.ddl.begin(ids.first + 1, CreatePartition(record.collection_id, partition))
-            await self.changed(record.collection_id)
-
-    @uninterrupted
-    async def drop_partition(self, request: PartitionRequest) -> None:
-        async with self.defining():
-            leader = self.leader
-            record = leader.catalog.collection(request).record
-            found = [partition for partition in record.partitions if partition.name == request.partition]
-            if not found:
-                await self.leader.confirm()
-                return
-            partition_id = found[0].partition_id
-            loaded = describe.loaded_partition_ids(leader, record)
-            if loaded is not None and partition_id in loaded:
-                raise RequestError("partition cannot be dropped, partition is loaded, please release it first")
-            intent_id = (await leader.ids.allocate(1)).first
-            await leader.ddl.begin(intent_id, DropPartition(record.collection_id, partition_id))
-            await self.changed(record.collection_id)
-
-    # --- segments and compaction ------------------------------------------------------------------------------------
-    async def compact(self, request: CompactRequest) -> CompactReply:
-        leader = self.leader
-        record = leader.catalog.collection(request).record
-        compaction_id = (await leader.ids.allocate(1)).first
-        key = None
-        if request.major:
-            key = next((field for field in record.schema.fields if field.is_clustering_key), None)
-            if key is None:
-                return CompactReply(-1, 0)
-            if key.data_type in UNORDERED_TYPES:
-                raise UnsupportedError(f"clustering by a field of type {key.data_type.label}")
-        planned = await leader.background.compact(record, compaction_id, request, key)
-        return CompactReply(compaction_id, planned) if planned else CompactReply(-1, 0)
-
-    async def compaction_state(self, compaction_id: int) -> CompactionState:
-        return self.leader.background.compaction_state(compaction_id)
-
-    async def compaction_tasks(self, request: CollectionRequest) -> CompactionState:
-        return self.leader.background.compaction_tasks(self.leader.catalog.collection(request).record)
-
-    async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]:
-        record = self.leader.catalog.collection(CollectionRequest(collection_id=collection_id)).record
-        return await describe.segments(self.leader, record)
-
-
-def check_same(existing: Collection, request: CreateCollectionRequest) -> None:
-    """Refuse to create a collection whose name another one has."""
-    same = (
-        existing.schema == request.schema
-        and len(existing.vchannels) == request.shard_count
-        and existing.consistency_level == request.consistency_level
-        and existing.properties == request.properties
-    )
-    if not same:
-        raise RequestError(f"create duplicate collection with different parameters, collection: {existing.name}")
+    def step_down(self) -> None:
+        """Become a standby, which refuses every call."""
+        if self._ddl.active is not None:
+            self._ddl.active.stop()
+        self._ddl.active = None
+        self.is_started = False

@@ -17,16 +17,15 @@ from elanus.model.requests import (
     CollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.nodes.coordinator.api.base import Defining
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 
 
-class Aliases(Defining):
-    """See the module's head."""
+class AliasDdl(Service):
+    """Creates, moves, drops and lists aliases."""
 
     @uninterrupted
     async def create_alias(self, request: AliasRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             catalog = self.leader.catalog
             database = catalog.database(request.database).record
             record = catalog.collection(request).record
@@ -42,12 +41,12 @@ class Aliases(Defining):
                     database.name, request.alias, prefix=f"{request.alias} is alias to another collection: {other}"
                 )
             alias = Alias(database_id=database.database_id, name=request.alias, collection_id=record.collection_id)
-            await self.commit(create(alias), record.collection_id, names_it=True)
-            await self.changed(record.collection_id)
+            await self.ddl.commit(create(alias), record.collection_id, names_it=True)
+            await self.ddl.changed(record.collection_id)
 
     @uninterrupted
     async def alter_alias(self, request: AliasRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             catalog = self.leader.catalog
             database = catalog.database(request.database).record
             if catalog.is_name(database.database_id, request.alias):
@@ -57,19 +56,19 @@ class Aliases(Defining):
             record = catalog.collection(request).record
             old = catalog.alias(request.database, request.alias)
             moved = msgspec.structs.replace(old.record, collection_id=record.collection_id)
-            await self.commit(replace(old, moved), record.collection_id, names_it=True)
-            await self.changed(old.record.collection_id)
-            await self.changed(record.collection_id)
+            await self.ddl.commit(replace(old, moved), record.collection_id, names_it=True)
+            await self.ddl.changed(old.record.collection_id)
+            await self.ddl.changed(record.collection_id)
 
     @uninterrupted
     async def drop_alias(self, request: AliasRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             catalog = self.leader.catalog
             database = catalog.database(request.database).record
             old = catalog.aliases.get((database.database_id, request.alias))
             if old is not None:
-                await self.commit(remove(old), old.record.collection_id, names_it=True)
-                await self.changed(old.record.collection_id)
+                await self.ddl.commit(remove(old), old.record.collection_id, names_it=True)
+                await self.ddl.changed(old.record.collection_id)
 
     @confirmed
     async def describe_alias(self, request: AliasRequest) -> AliasReply:

@@ -7,7 +7,7 @@ import msgspec
 from elanus.meta.backup_manifest import encode_moment
 from elanus.meta.catalog import replace
 from elanus.meta.records import RestoreState
-from elanus.nodes.coordinator.api.decorators import uninterrupted
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, uninterrupted
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.backup import capture, restores
 from elanus.nodes.coordinator.metadata.ddl_intents import RestoreCollections
@@ -16,13 +16,17 @@ from elanus.objects import paths
 from elanus.objects.checksums import write_file
 
 
-class BackupCalls(AccessControl):
-    """See the module's head."""
+class Backups(Service):
+    """Takes backup points and commits restores."""
+
+    def __init__(self, ddl: DdlRunner, access: AccessControl) -> None:
+        super().__init__(ddl)
+        self._access = access
 
     # --- backups ----------------------------------------------------------------------------------------------------
     async def take_moment(self) -> KeptMoment:
         await capture.flush_before(self.leader, capture.collections_of(self.leader))
-        async with self.defining():
+        async with self.ddl.exclusive():
             return await capture.take(self.leader, capture.collections_of(self.leader))
 
     async def keep_moment(self, moment_id: int) -> None:
@@ -33,7 +37,7 @@ class BackupCalls(AccessControl):
 
     # --- restores ---------------------------------------------------------------------------------------------------
     async def begin_restore(self, request: RestoreRequest) -> RestoreDraft:
-        async with self.defining():
+        async with self.ddl.exclusive():
             return await restores.draft(self.leader, request)
 
     async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
@@ -46,7 +50,7 @@ class BackupCalls(AccessControl):
     async def finish_restore(self, request: Restoration) -> None:
         leader = self.leader
         await restores.check_files(leader, request.moment)
-        async with self.defining():
+        async with self.ddl.exclusive():
             stored = await leader.keeping.restore(request.restore_id)
             record = stored.record
             if record.state is RestoreState.DONE:
@@ -60,5 +64,5 @@ class BackupCalls(AccessControl):
             await leader.ddl.begin(intent_id, RestoreCollections(record.restore_id, file), finishing + access)
             await leader.catalog.refresh()
             for collection_id in record.collection_ids:
-                await self.changed(collection_id)
-            await self.tell_grants()
+                await self.ddl.changed(collection_id)
+            await self._access.tell_grants()

@@ -1,90 +1,80 @@
-"""The base of the coordinator's calls: whether this process is the active coordinator, one definition at a time, and
-the commit of a change to the catalog."""
+"""What the coordinator's services share: the current `Leader`, serialized DDL, and two decorators.
+
+`uninterrupted` is for calls that change the catalog: they run to completion even if the client disconnects. Otherwise a
+client's deadline could pass between the intent and the commit. The intent would stay open while other calls change the
+same collection, and the next coordinator would apply it to a catalog it was not made for: a second collection of the
+same name, or a partition of a dropped collection. A call cancelled between its transaction and the read-back would also
+leave a stale catalog in memory. For the same reasons the coordinator steps down after an unexpected error: its
+successor rereads the catalog and completes or rolls back the open intent (`metadata/ddl.py`).
+
+`confirmed` is for calls that read the catalog: the coordinator verifies its leadership before it replies. Otherwise a
+former leader could list a collection that its successor has dropped, or deny a partition that its successor created.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from functools import wraps
+from typing import Any, TypeVar
 
 import msgspec
 
-from elanus.base.errors import ElanusError, OutcomeUnknownError
-from elanus.base.runtime.interfaces import Tasks
+from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError
+from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.futures import open_outcome, settle
 from elanus.meta.catalog import replace, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError
-from elanus.nodes.coordinator.api.decorators import refusals_confirmed
-from elanus.nodes.coordinator.election import Lead
-from elanus.nodes.coordinator.enforcement.rate_limit_shares import Allotment
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.ddl import check_size
 
+S = TypeVar("S", bound="Service")
+Q = TypeVar("Q")
+A = TypeVar("A")
+Call = Callable[[S, Q], Coroutine[Any, Any, None]]
 
-class Defining:
-    """See the module's head."""
 
-    def __init__(self, make: Callable[[Lead], Leader]) -> None:
-        self._make = make
-        self._leading: Leader | None = None
-        self._ddl = asyncio.Lock()
-        self.is_started = False
+class DdlRunner:
+    """Runs DDL operations one at a time and commits their changes to the catalog."""
 
-    async def take_over(self, lead: Lead) -> None:
-        """Become the active coordinator. Calls that read are answered as soon as the catalog is read, calls that change
-        something when everything has started."""
-        async with self._ddl:
-            leader = self._make(lead)
-            await leader.prepare()
-            self._leading = leader
-            allotment = Allotment(leader.context.runtime.clock, leader.peers)
-            self.tasks.spawn(allotment.follow(), name="allotment of limits")
-            await leader.start()
-            self.is_started = True
-
-    def step_down(self) -> None:
-        """Be a standby again: every call is refused."""
-        if self._leading is not None:
-            self._leading.stop()
-        self._leading = None
-        self.is_started = False
+    def __init__(self) -> None:
+        self.active: Leader | None = None
+        """None while this process is a standby."""
+        self.lock = asyncio.Lock()
 
     @property
     def leader(self) -> Leader:
-        """The state of this process as the active coordinator. UnavailableError at a standby."""
-        if self._leading is None:
+        """The state of this process as the active coordinator. Raises NotLeadingError on a standby."""
+        if self.active is None:
             raise NotLeadingError("this coordinator is not the active one")
-        return self._leading
-
-    @property
-    def tasks(self) -> Tasks:
-        """Runs the calls that change something; they end when another coordinator is elected."""
-        return self.leader.context.runtime.tasks
+        return self.active
 
     @asynccontextmanager
-    async def defining(self) -> AsyncIterator[None]:
-        """Within it no other definition runs; after it a snapshot of the catalog is due."""
-        await self._wait_turn()
+    async def exclusive(self) -> AsyncIterator[None]:
+        """Hold the DDL lock, and schedule a catalog checkpoint afterwards.
+
+        Raises NotLeadingError if the coordinator steps down while the caller waits; the call is then safe to retry."""
+        leader = self.leader
+        try:
+            await self.lock.acquire()
+        except asyncio.CancelledError:
+            if self.active is leader:
+                raise
+            raise NotLeadingError(
+                "the coordinator stepped down before running this request; it is safe to retry"
+            ) from None
         try:
             async with refusals_confirmed(self.leader):
                 yield
-                if self._leading is not None:
-                    self._leading.snapshots.mark()
+                if self.active is not None:
+                    self.active.snapshots.mark()
         finally:
-            self._ddl.release()
-
-    async def _wait_turn(self) -> None:
-        """NotLeadingError when the lead ends before: nothing was done, so that the call can be made again."""
-        leader = self.leader
-        try:
-            await self._ddl.acquire()
-        except asyncio.CancelledError:
-            if self._leading is leader:
-                raise
-            raise NotLeadingError("the coordinator gave its lead up before it came to this") from None
+            self.lock.release()
 
     async def replace(self, collection_id: int, **changes: object) -> None:
-        """Store a changed collection record."""
+        """Store a collection record with these fields changed."""
         leader = self.leader
         stored = leader.catalog.collections[collection_id]
         changes.setdefault("updated_timestamp", await leader.oracle.next())
@@ -96,9 +86,10 @@ class Defining:
     async def commit(
         self, transaction: Transaction, collection_id: int | None = None, *, names_it: bool = False
     ) -> None:
-        """Log and commit, and read back what was changed: one collection, or everything, also where the change only
-        `names_it`. OutcomeUnknownError when this process cannot tell what the catalog holds now; it then gives up the
-        lead, and the next coordinator reads it anew."""
+        """Log and commit a transaction, then read back one collection, or everything if the change only `names_it`.
+
+        Raises OutcomeUnknownError if this process cannot tell what the catalog holds now. It then steps down, and the
+        next coordinator rereads the catalog."""
         leader = self.leader
         known = None if collection_id is None else leader.catalog.collections.get(collection_id)
         logged = await leader.definitions.logged(transaction, "" if known is None else known.record.vchannels[0])
@@ -117,7 +108,76 @@ class Defining:
             raise OutcomeUnknownError(f"done, and not read back: {error.message}") from error
 
     async def changed(self, collection_id: int) -> None:
-        """Have the proxies forget what they know of the collection, and its placement looked at, before the call is
-        answered."""
+        """Invalidate the proxies' caches of a collection and schedule its reconciliation."""
         self.leader.mark(collection_id)
         await self.leader.invalidate(collection_id)
+
+
+class Service:
+    """A group of the coordinator's calls. It outlives terms of leadership, so it looks the leader up in each call."""
+
+    def __init__(self, ddl: DdlRunner) -> None:
+        self.ddl = ddl
+
+    @property
+    def leader(self) -> Leader:
+        """See `DdlRunner.leader`."""
+        return self.ddl.leader
+
+
+async def to_the_end(leader: Leader, steps: Coroutine[Any, Any, None], name: str) -> None:
+    """Run `steps` in a separate task and wait for it; cancelling the caller only ends the wait."""
+    outcome: asyncio.Future[None] = open_outcome()
+
+    async def take() -> None:
+        try:
+            with contained(leader.tasks, name):
+                await steps
+            settle(outcome, None)
+        except ElanusError as error:
+            if isinstance(error, UnforeseenError):
+                leader.give_up()
+            settle(outcome, error)
+
+    job = leader.tasks.spawn(take(), name=name)
+    await job.wait()
+    if not outcome.done():
+        raise OutcomeUnknownError(f"{name}: the coordinator stopped")
+    outcome.result()
+
+
+def uninterrupted(call: Call[S, Q]) -> Call[S, Q]:
+    """Make a service method run to completion even if its caller is cancelled."""
+
+    @wraps(call)
+    async def run_call(self: S, request: Q) -> None:
+        await to_the_end(self.leader, call(self, request), call.__name__)
+
+    return run_call
+
+
+@asynccontextmanager
+async def refusals_confirmed(leader: Leader) -> AsyncIterator[None]:
+    """Verify leadership before an error that blames the request escapes, since the catalog may be stale.
+
+    Raises UnavailableError, or the metadata store's own error, if leadership cannot be verified."""
+    try:
+        yield
+    except ElanusError as error:
+        if error.action is Action.FIX_REQUEST:
+            await leader.confirm()
+        raise
+
+
+def confirmed(call: Callable[..., Coroutine[Any, Any, A]]) -> Callable[..., Coroutine[Any, Any, A]]:
+    """Make a service method verify leadership before it replies or refuses."""
+
+    @wraps(call)
+    async def answer(self: Service, *positional: Any, **named: Any) -> A:
+        leader = self.leader
+        async with refusals_confirmed(leader):
+            found = await call(self, *positional, **named)
+        await leader.confirm()
+        return found
+
+    return answer

@@ -18,19 +18,24 @@ from elanus.model.requests import (
     DatabaseRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
-from elanus.nodes.coordinator.api.loads import Loads
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
+from elanus.nodes.coordinator.api.loads import QueryViews
 from elanus.nodes.coordinator.api.rbac import AccessControl
 from elanus.nodes.coordinator.metadata.alter import altered
 from elanus.quotas.storage import StoredSize
 
 
-class Databases(Loads, AccessControl):
-    """See the module's head."""
+class DatabaseDdl(Service):
+    """Creates, alters, drops and lists databases."""
+
+    def __init__(self, ddl: DdlRunner, access: AccessControl, views: QueryViews) -> None:
+        super().__init__(ddl)
+        self._access = access
+        self._views = views
 
     @uninterrupted
     async def create_database(self, request: DatabaseRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             leader = self.leader
             if request.database in leader.catalog.databases:
                 raise RequestError(f"database already exist: {request.database}")
@@ -42,11 +47,11 @@ class Databases(Loads, AccessControl):
                 created_timestamp=await leader.oracle.next(),
                 properties=request.properties,
             )
-            await self.commit(create(database))
+            await self.ddl.commit(create(database))
 
     @uninterrupted
     async def drop_database(self, request: DatabaseRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             catalog = self.leader.catalog
             if request.database == DEFAULT_DATABASE:
                 raise RequestError("can not drop default database")
@@ -57,8 +62,8 @@ class Databases(Loads, AccessControl):
                 raise RequestError(
                     f"database:{request.database} not empty, must drop all collections before drop database"
                 )
-            await self.commit(remove(stored) + await self.dropped_grants(request.database))
-            await self.tell_grants()
+            await self.ddl.commit(remove(stored) + await self._access.dropped_grants(request.database))
+            await self._access.tell_grants()
 
     @confirmed
     async def list_databases(self) -> tuple[DatabaseReply, ...]:
@@ -77,15 +82,15 @@ class Databases(Loads, AccessControl):
 
     @uninterrupted
     async def alter_database(self, request: DatabaseRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             catalog = self.leader.catalog
             stored = catalog.database(request.database)
             properties = altered(stored.record.properties, request.properties, request.delete_keys)
             changed = replace(stored, msgspec.structs.replace(stored.record, properties=properties))
             validate(changed.compares, changed.operations)  # before any load is changed
             inside = catalog.in_database(stored.record.database_id)
-            loads = [self.preset_load(record, properties) for record in inside]
-            await self.serve(*(load for load in loads if load is not None))
-            await self.commit(changed)
+            loads = [self._views.preset_load(record, properties) for record in inside]
+            await self._views.serve(*(load for load in loads if load is not None))
+            await self.ddl.commit(changed)
             for record in inside:
-                await self.changed(record.collection_id)
+                await self.ddl.changed(record.collection_id)

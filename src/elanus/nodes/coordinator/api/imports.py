@@ -7,13 +7,12 @@ from elanus.meta.records import ImportJob
 from elanus.model.errors import ImportFailedError, PartitionNotFoundError
 from elanus.model.imports import ImportJobReply, ImportJobsRequest, ImportRequest
 from elanus.model.schema import DEFAULT_PARTITION
-from elanus.nodes.coordinator.api.base import Defining
-from elanus.nodes.coordinator.api.decorators import confirmed, to_the_end
+from elanus.nodes.coordinator.api.base import Service, confirmed, to_the_end
 from elanus.rows.routing import numbered_partitions
 
 
-class ImportCalls(Defining):
-    """See the module's head."""
+class BulkImport(Service):
+    """Starts and lists import jobs; `jobs/imports.py` runs them."""
 
     async def begin_import(self, request: ImportRequest) -> int:
         """The id of the job."""
@@ -23,7 +22,7 @@ class ImportCalls(Defining):
         return job_id
 
     async def _begin(self, request: ImportRequest, job_id: int) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             leader = self.leader
             collection = leader.catalog.collection(request).record
             by_key = collection.schema.partition_key is not None

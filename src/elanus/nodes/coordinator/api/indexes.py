@@ -21,18 +21,17 @@ from elanus.model.requests import (
 )
 from elanus.model.schema import FieldSchema
 from elanus.model.types import IndexStatus
-from elanus.nodes.coordinator.api.base import Defining
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.leader import Leader
 from elanus.nodes.coordinator.metadata.alter import altered
 
 
-class Indexes(Defining):
-    """See the module's head."""
+class Indexing(Service):
+    """Defines indexes and reports their progress; `jobs/scheduler.py` builds them."""
 
     @uninterrupted
     async def create_index(self, request: CreateIndexRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             leader = self.leader
             record = leader.catalog.collection(request).record
             field = record.schema.field(request.field) or record.schema.dynamic
@@ -44,7 +43,7 @@ class Indexes(Defining):
                 await self.leader.confirm()
                 return
             definition = msgspec.structs.replace(definition, index_id=(await leader.ids.allocate(1)).first)
-            await self.replace(
+            await self.ddl.replace(
                 record.collection_id,
                 indexes=(*record.indexes, definition),
                 updated_timestamp=record.updated_timestamp,
@@ -61,7 +60,7 @@ class Indexes(Defining):
 
     @uninterrupted
     async def drop_index(self, request: IndexRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             record = self.leader.catalog.collection(request).record
             gone = {index.index_id for index in matching_indexes(record, request)}
             if not gone:
@@ -72,7 +71,7 @@ class Indexes(Defining):
             if loaded and any(index.index_id in gone and index.field_id in vectors for index in record.indexes):
                 raise BadParameterError(f"vector index cannot be dropped on loaded collection: {record.collection_id}")
             kept = tuple(index for index in record.indexes if index.index_id not in gone)
-            await self.replace(record.collection_id, indexes=kept, updated_timestamp=record.updated_timestamp)
+            await self.ddl.replace(record.collection_id, indexes=kept, updated_timestamp=record.updated_timestamp)
 
     async def alter_index(self, record: Collection, request: AlterPropertiesRequest) -> None:
         if all(index.name != request.index_name for index in record.indexes):
@@ -86,7 +85,7 @@ class Indexes(Defining):
             else index
             for index in record.indexes
         )
-        await self.replace(record.collection_id, indexes=indexes)
+        await self.ddl.replace(record.collection_id, indexes=indexes)
 
 
 def index_name(record: Collection, field: FieldSchema) -> str:

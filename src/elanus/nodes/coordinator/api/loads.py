@@ -25,8 +25,7 @@ from elanus.model.requests import CollectionRequest, LoadRequest, LoadState, Par
 from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ReplicaReply, ShardReplica
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import LoadStatus
-from elanus.nodes.coordinator.api.base import Defining
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.api.describe import loaded_partition_ids
 from elanus.nodes.coordinator.leader import Leader
 
@@ -36,13 +35,13 @@ GROUPS_PROPERTY: Final = "resource_groups"
 """Of a collection or a database, behind its kind: what a load gets that does not say."""
 
 
-class Loads(Defining):
-    """See the module's head."""
+class QueryViews(Service):
+    """Records which collections, partitions and replicas are loaded; `balance/placement.py` loads them."""
 
     @uninterrupted
     async def load(self, request: LoadRequest) -> None:
         leader = self.leader
-        async with self.defining():
+        async with self.ddl.exclusive():
             record = leader.catalog.collection(request).record
             old = leader.catalog.loads.get(record.collection_id)
             known = None if old is None else old.record
@@ -66,9 +65,9 @@ class Loads(Defining):
             await leader.placement.check_memory(leader.catalog.collections[new.collection_id].record, new)
         for old, new in changes:
             leader.placement.expect(new.collection_id)
-            await self.commit(create_or_replace(old, new), new.collection_id)
+            await self.ddl.commit(create_or_replace(old, new), new.collection_id)
         for new in loads:
-            await self.changed(new.collection_id)
+            await self.ddl.changed(new.collection_id)
 
     def preset_load(self, record: Collection, of_database: Mapping[str, str]) -> LoadRecord | None:
         """What is to be loaded once the collection is this, and its database has those properties; None: nothing is, or
@@ -93,7 +92,7 @@ class Loads(Defining):
     @uninterrupted
     async def release(self, request: PartitionsRequest) -> None:
         leader = self.leader
-        async with self.defining():
+        async with self.ddl.exclusive():
             record = leader.catalog.collection(request).record
             _partition_ids(record, request.partitions)  # refuses a name that none has
             old = leader.catalog.loads.get(record.collection_id)
@@ -103,10 +102,10 @@ class Loads(Defining):
             left = partitions_left(leader, record, request)
             if left:
                 changed = msgspec.structs.replace(old.record, partition_ids=left)
-                await self.commit(replace(old, changed), record.collection_id)
+                await self.ddl.commit(replace(old, changed), record.collection_id)
             else:
-                await self.commit(remove(old), record.collection_id)
-            await self.changed(record.collection_id)
+                await self.ddl.commit(remove(old), record.collection_id)
+            await self.ddl.changed(record.collection_id)
         await leader.reconcile(record.collection_id)
 
     async def _soon(self, collection_id: int) -> None:

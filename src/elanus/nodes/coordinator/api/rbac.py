@@ -10,14 +10,13 @@ from elanus.access.restore import PolicyChange, takes_away
 from elanus.meta.access import fetch_policy
 from elanus.meta.catalog import run
 from elanus.meta.store import Transaction
-from elanus.nodes.coordinator.api.base import Defining
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.enforcement.policy_propagation import PolicyHolders
 from elanus.nodes.coordinator.leader import Leader
 
 
-class AccessControl(Defining):
-    """See the module's head."""
+class AccessControl(Service):
+    """Stores the RBAC policy and propagates it to the proxies."""
 
     _holders: tuple[Leader, PolicyHolders] | None = None
     _told_version = FIRST_POLICY.version
@@ -42,7 +41,7 @@ class AccessControl(Defining):
 
     # --- changing ---------------------------------------------------------------------------------------------------
     async def set_first_password(self, password_hash: str) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             leader = self.leader
             known = await fetch_policy(leader.context.meta)
             if known.stored is None:
@@ -53,7 +52,7 @@ class AccessControl(Defining):
     @uninterrupted
     async def change_policy(self, request: PolicyChange) -> None:
         leader, holders = self.leader, self.holders
-        async with self.defining():
+        async with self.ddl.exclusive():
             old = await fetch_policy(leader.context.meta)
             changed = await leader.definitions.logged(old.changed(request.applied(old.policy)))
             await run(leader.context.meta, changed, (leader.guard,))

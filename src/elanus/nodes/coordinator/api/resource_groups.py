@@ -31,20 +31,19 @@ from elanus.model.resource_groups import (
     TransferReplicasRequest,
     UpdateResourceGroupsRequest,
 )
-from elanus.nodes.coordinator.api.base import Defining
-from elanus.nodes.coordinator.api.decorators import confirmed, uninterrupted
+from elanus.nodes.coordinator.api.base import Service, confirmed, uninterrupted
 from elanus.nodes.coordinator.balance.segment_balancer import Replica
 from elanus.nodes.coordinator.leader import Leader
 
 Configs = Mapping[str, ResourceGroupConfig]
 
 
-class ResourceGroups(Defining):
-    """See the module's head."""
+class ResourceGroups(Service):
+    """Configures resource groups and moves nodes and replicas between them."""
 
     @uninterrupted
     async def create_resource_group(self, request: CreateResourceGroupRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             name, configs = request.name, self.leader.catalog.group_configs
             if name in configs:
                 if configs[name] != request.config:
@@ -57,7 +56,7 @@ class ResourceGroups(Defining):
 
     @uninterrupted
     async def update_resource_groups(self, request: UpdateResourceGroupsRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             configs = self.leader.catalog.group_configs
             for name in request.configs:
                 check_known(configs, name)
@@ -65,7 +64,7 @@ class ResourceGroups(Defining):
 
     @uninterrupted
     async def drop_resource_group(self, request: ResourceGroupRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             name, configs = request.name, self.leader.catalog.group_configs
             if name not in configs:
                 await self.leader.confirm()
@@ -83,7 +82,7 @@ class ResourceGroups(Defining):
 
     @uninterrupted
     async def transfer_nodes(self, request: TransferNodesRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             source, target, count = request.source, request.target, request.node_count
             configs, groups = self.leader.catalog.group_configs, self.leader.node_groups
             check_transfer(configs, source, target)
@@ -97,7 +96,7 @@ class ResourceGroups(Defining):
     @uninterrupted
     async def transfer_replicas(self, request: TransferReplicasRequest) -> None:
         leader = self.leader
-        async with self.defining():
+        async with self.ddl.exclusive():
             source, target, count = request.source, request.target, request.replica_count
             check_transfer(leader.catalog.group_configs, source, target)
             if count < 1:
@@ -116,15 +115,15 @@ class ResourceGroups(Defining):
                 )
             for number in there[-count:]:
                 groups[number] = target
-            await self.commit(replace(old, old.record.with_replicas(tuple(groups))), record.collection_id)
-            await self.changed(record.collection_id)
+            await self.ddl.commit(replace(old, old.record.with_replicas(tuple(groups))), record.collection_id)
+            await self.ddl.changed(record.collection_id)
 
     async def _configure(self, configs: Configs, moved: tuple[str, str, int] | None = None) -> None:
         """Store all configurations and group the nodes by them. `moved`: from which group to which so many nodes go."""
         check_configs(configs)
         kept = {name: config for name, config in configs.items() if (name, config) != _ALWAYS_THERE}
         old = self.leader.catalog.stored_configs
-        await self.commit(create_or_replace(old, GroupConfigs(configs=kept)))
+        await self.ddl.commit(create_or_replace(old, GroupConfigs(configs=kept)))
         if moved is not None:
             self.leader.node_groups.move(*moved)
         self.leader.regroup()

@@ -25,24 +25,24 @@ from elanus.model.snapshots import (
     SnapshotExportState,
 )
 from elanus.nodes.backup.snapshot_export import Export, for_others, split_address
-from elanus.nodes.coordinator.api.decorators import confirmed, to_the_end
-from elanus.nodes.coordinator.api.snapshots import SnapshotCalls
-from elanus.nodes.coordinator.election import Lead
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, to_the_end
+from elanus.nodes.coordinator.api.snapshots import Snapshots
 
 EXPORTS_MAX: Final = 64
 """That a snapshot remembers; the oldest that are over are forgotten first."""
 
 
-class SnapshotExports(SnapshotCalls):
-    """See the module's head."""
+class SnapshotExports(Service):
+    """Runs the jobs that copy a snapshot to another location."""
 
-    _copied: Counter[int]
-    """Files that have arrived, by job, while it runs."""
+    def __init__(self, ddl: DdlRunner, snapshots: Snapshots) -> None:
+        super().__init__(ddl)
+        self._snapshots = snapshots
+        self._copied = Counter[int]()
+        """The number of files copied by each running job."""
 
-    async def take_over(self, lead: Lead) -> None:
-        """Go on with jobs that predecessors have begun."""
-        self._copied = Counter()
-        await super().take_over(lead)
+    async def resume(self) -> None:
+        """Continue the exports that earlier coordinators left unfinished."""
         for _, job_id, export in await self._exports():
             if export.state is SnapshotExportState.EXECUTING:
                 self._spawn_export(job_id)
@@ -67,10 +67,10 @@ class SnapshotExports(SnapshotCalls):
         self.leader.context.places.check(request.place)
 
         async def begin() -> None:
-            async with self.defining():
+            async with self.ddl.exclusive():
                 leader, runtime = self.leader, self.leader.context.runtime
-                stored, snapshot = await self._snapshot(request)
-                moment = for_others(await self._moment(stored.record))
+                stored, snapshot = await self._snapshots.find(request)
+                moment = for_others(await self._snapshots.read_backup_point(stored.record))
                 job_id = (await leader.ids.allocate(1)).first
                 export = SnapshotExport(
                     place=request.place,
@@ -88,12 +88,12 @@ class SnapshotExports(SnapshotCalls):
         return begun[0]
 
     def _spawn_export(self, job_id: int) -> None:
-        self._carry(job_id, partial(self._export, job_id), partial(self._end_export, job_id))
+        self._snapshots.run_job(job_id, partial(self._export, job_id), partial(self._end_export, job_id))
 
     async def _export(self, job_id: int) -> None:
         context = self.leader.context
         stored, _, export = await self._one_export(job_id)
-        moment = for_others(await self._moment(stored.record))
+        moment = for_others(await self._snapshots.read_backup_point(stored.record))
         place = await context.places.open(export.place, writes=True)
 
         def copied() -> None:
@@ -106,7 +106,7 @@ class SnapshotExports(SnapshotCalls):
             del self._copied[job_id]
 
     async def _end_export(self, job_id: int, reason: str = "") -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             stored, snapshot, export = await self._one_export(job_id)
             now_ms, reason = self.leader.context.runtime.clock.now_ms(), reason[:REASON_LENGTH_MAX]
             ended = msgspec.structs.replace(export, ended_ms=now_ms, reason=reason)

@@ -37,10 +37,9 @@ from elanus.model.snapshots import (
 )
 from elanus.nodes.backup.restore_plan import Copying, Moving, ids_of, renamed
 from elanus.nodes.backup.snapshot_export import blaming, read_description, split_address
-from elanus.nodes.coordinator.api.backups import BackupCalls
-from elanus.nodes.coordinator.api.decorators import confirmed, to_the_end, uninterrupted
+from elanus.nodes.coordinator.api.backups import Backups
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, to_the_end, uninterrupted
 from elanus.nodes.coordinator.backup import capture, restores
-from elanus.nodes.coordinator.election import Lead
 from elanus.nodes.protocols.backup import NewCollection, Restoration, RestoreDraft, RestorePlace, RestoreRequest
 from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import Place
@@ -60,16 +59,17 @@ _STATES: Final = {
 }
 
 
-class SnapshotCalls(BackupCalls):
-    """See the module's head."""
+class Snapshots(Service):
+    """Creates, pins, drops and restores collection snapshots."""
 
-    _moving: dict[int, tuple[Moving, int]]
-    """What is copied for each job, and how many segments that takes."""
+    def __init__(self, ddl: DdlRunner, backups: Backups) -> None:
+        super().__init__(ddl)
+        self._backups = backups
+        self._moving: dict[int, tuple[Moving, int]] = {}
+        """The copy in progress for each restore job, and its number of segments."""
 
-    async def take_over(self, lead: Lead) -> None:
-        """Go on with jobs that predecessors have begun."""
-        self._moving = {}
-        await super().take_over(lead)
+    async def resume(self) -> None:
+        """Continue the restore jobs that earlier coordinators left unfinished."""
         for record in await self.leader.keeping.jobs():
             if record.state is RestoreState.EXPECTED:
                 self._spawn(record.restore_id)
@@ -92,7 +92,7 @@ class SnapshotCalls(BackupCalls):
             )
         ]
 
-    async def _snapshot(self, request: SnapshotRequest) -> tuple[Stored[MomentRecord], KeptSnapshot]:
+    async def find(self, request: SnapshotRequest) -> tuple[Stored[MomentRecord], KeptSnapshot]:
         """The newest of that name. SnapshotNotFoundError."""
         found = [one for one in await self._found(request) if one[1].name == request.name]
         if not found:
@@ -103,7 +103,7 @@ class SnapshotCalls(BackupCalls):
     async def create_snapshot(self, request: CreateSnapshotRequest) -> None:
         leader = self.leader
         await capture.flush_before(leader, [leader.catalog.collection(request).record])
-        async with self.defining():
+        async with self.ddl.exclusive():
             record = leader.catalog.collection(request).record
             if any(snapshot.name == request.name for _, snapshot in await self._found(request)):
                 raise BadParameterError(f"snapshot {request.name} of {record.name} exists already")
@@ -122,9 +122,9 @@ class SnapshotCalls(BackupCalls):
 
     @uninterrupted
     async def drop_snapshot(self, request: SnapshotRequest) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             keeping, now_ms = self.leader.keeping, self.leader.context.runtime.clock.now_ms()
-            stored, snapshot = await self._snapshot(request)
+            stored, snapshot = await self.find(request)
             number = stored.record.moment_id
             restored = {
                 record.job.snapshot_id
@@ -151,9 +151,9 @@ class SnapshotCalls(BackupCalls):
         )
 
     async def pin_snapshot(self, request: PinSnapshotRequest) -> int:
-        async with self.defining():
+        async with self.ddl.exclusive():
             leader = self.leader
-            stored, snapshot = await self._snapshot(request)
+            stored, snapshot = await self.find(request)
             now_ms, pin_id = leader.context.runtime.clock.now_ms(), (await leader.ids.allocate(1)).first
             pins = {number: until_ms for number, until_ms in snapshot.pins.items() if until_ms > now_ms}
             pins[pin_id] = now_ms + 1000 * (request.ttl_s or PIN_S)
@@ -161,7 +161,7 @@ class SnapshotCalls(BackupCalls):
             return pin_id
 
     async def unpin_snapshot(self, pin_id: int) -> None:
-        async with self.defining():
+        async with self.ddl.exclusive():
             for stored in await self.leader.keeping.snapshots():
                 snapshot = stored.record.snapshot
                 if snapshot is not None and pin_id in snapshot.pins:
@@ -173,8 +173,8 @@ class SnapshotCalls(BackupCalls):
         begun: list[int] = []
 
         async def begin() -> None:
-            async with self.defining():
-                stored, snapshot = await self._snapshot(request)
+            async with self.ddl.exclusive():
+                stored, snapshot = await self.find(request)
                 job = SnapshotRestore(
                     snapshot_id=stored.record.moment_id,
                     snapshot=snapshot.name,
@@ -182,7 +182,9 @@ class SnapshotCalls(BackupCalls):
                     collection=request.new_name,
                     started_ms=self.leader.context.runtime.clock.now_ms(),
                 )
-                begun.append(await self._begin_restore((await self._moment(stored.record)).collections[0], job))
+                begun.append(
+                    await self._begin_restore((await self.read_backup_point(stored.record)).collections[0], job)
+                )
 
         await to_the_end(self.leader, begin(), "restore_snapshot")
         return begun[0]
@@ -201,7 +203,7 @@ class SnapshotCalls(BackupCalls):
         )
 
         async def begin() -> None:
-            async with self.defining():
+            async with self.ddl.exclusive():
                 begun.append(await self._begin_restore(moment.collections[0], job))
 
         await to_the_end(self.leader, begin(), "restore_external_snapshot")
@@ -215,27 +217,27 @@ class SnapshotCalls(BackupCalls):
         self._spawn(draft.restore_id)
         return draft.restore_id
 
-    async def _moment(self, record: MomentRecord) -> Moment:
+    async def read_backup_point(self, record: MomentRecord) -> Moment:
         context = self.leader.context
         data = await read_verified(context.runtime, context.objects, record.file)
         return decode_moment(data, record.file.key)
 
     def _spawn(self, restore_id: int) -> None:
-        self._carry(
+        self.run_job(
             restore_id, partial(self._restore, restore_id), partial(self.leader.keeping.end_restore, restore_id)
         )
 
-    def _carry(
+    def run_job(
         self, job_id: int, step: Callable[[], Awaitable[None]], give_up: Callable[[str], Awaitable[None]]
     ) -> None:
         """Have the step taken in the background, again while it fails for now; `give_up` is told why it cannot be."""
-        clock, events = self.leader.context.runtime.clock, self.leader.context.events
+        tasks, clock, events = self.leader.tasks, self.leader.context.runtime.clock, self.leader.context.events
 
         async def fault_of(step: Callable[[], Awaitable[None]]) -> str | None:
             until_s = clock.monotonic_s() + FAILING_S_MAX
             while True:
                 try:
-                    with contained(self.tasks, f"job {job_id} of a snapshot"):
+                    with contained(tasks, f"job {job_id} of a snapshot"):
                         await step()
                     return None
                 except ElanusError as error:
@@ -251,7 +253,7 @@ class SnapshotCalls(BackupCalls):
             if fault is not None:
                 await fault_of(partial(give_up, fault))
 
-        self.tasks.spawn(run(), name=f"job {job_id} of a snapshot")
+        tasks.spawn(run(), name=f"job {job_id} of a snapshot")
 
     async def _source(self, job: SnapshotRestore) -> tuple[Moment, Place]:
         """What a job restores, and where its files are. SnapshotNotFoundError, BadParameterError."""
@@ -263,7 +265,7 @@ class SnapshotCalls(BackupCalls):
         snapshots = {one.record.moment_id: one.record for one in await self.leader.keeping.snapshots()}
         if job.snapshot_id not in snapshots:
             raise SnapshotNotFoundError(job.snapshot)
-        return await self._moment(snapshots[job.snapshot_id]), Place(context.objects)
+        return await self.read_backup_point(snapshots[job.snapshot_id]), Place(context.objects)
 
     async def _restore(self, restore_id: int) -> None:
         stored = await self.leader.keeping.restore(restore_id)
@@ -285,7 +287,7 @@ class SnapshotCalls(BackupCalls):
             with blaming(job.snapshot) if job.file else nullcontext():
                 collections = await moving.all((one,))
             moved = Moment(timestamp=moment.timestamp, databases=moment.databases, collections=collections)
-            await self.finish_restore(Restoration(restore_id=restore_id, moment=moved))
+            await self._backups.finish_restore(Restoration(restore_id=restore_id, moment=moved))
         finally:
             self._moving.pop(restore_id, None)
 

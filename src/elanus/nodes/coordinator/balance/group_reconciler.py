@@ -1,26 +1,31 @@
-"""Keeps the query nodes in resource groups: decides anew whenever a node or a configuration comes, goes or changes.
+"""Assigns query nodes to resource groups, again whenever a node or a configuration changes.
 
-The decision is written down for the next lead, which then leaves every node where it is. While there is only the
-default group, nothing is written.
+`group_nodes` is a pure function. Every group first gets its requested nodes, as far as there are enough; no group keeps
+more than its limit; the remaining nodes go to the default group. A node that may stay in its group stays.
+
+`GroupKeeper` stores the assignment, so that the next coordinator moves no node. It stores nothing while only the
+default group exists.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
 
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.records import GROUPED_NODES, GroupedNodes
 from elanus.meta.store import Compare
-from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP
+from elanus.model.resource_groups import DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.balance.group_assignment import group_nodes
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 
+Labels = Mapping[str, str]
+
 
 class GroupKeeper:
-    """See the module's head."""
+    """Keeps the assignment of query nodes to resource groups current and stored."""
 
     def __init__(self, context: CoordinatorContext, catalog: Catalog, peers: Peers, guard: Compare) -> None:
         self.group_of: dict[int, str] = {}
@@ -74,3 +79,123 @@ class GroupKeeper:
         written = await fetch(self._context.meta, GroupedNodes, GROUPED_NODES)
         if record != (GroupedNodes() if written is None else written.record):
             await run(self._context.meta, create_or_replace(written, record), (self._guard,))
+
+
+def accepts(config: ResourceGroupConfig, labels: Labels) -> bool:
+    """Whether a node with these labels may belong to the group."""
+    return config.node_labels.items() <= labels.items()
+
+
+def group_nodes(
+    configs: Mapping[str, ResourceGroupConfig], nodes: Mapping[int, Labels], before: Mapping[int, str]
+) -> dict[int, str]:
+    """The group of each node. `configs` has the default group; `nodes`: labels by id; `before`: as it was until now."""
+    return _Grouping(configs, nodes, before).decide()
+
+
+class _Grouping:
+    """`home`: where a node is and may stay. `needed`: nodes that their groups cannot do without."""
+
+    def __init__(
+        self, configs: Mapping[str, ResourceGroupConfig], nodes: Mapping[int, Labels], before: Mapping[int, str]
+    ) -> None:
+        self._configs = configs
+        self._nodes = nodes
+        self._home = {
+            node: before[node]
+            for node in sorted(nodes)
+            if before.get(node) in configs and accepts(configs[before[node]], nodes[node])
+        }
+        self._needed: dict[int, str] = {}
+
+    def decide(self) -> dict[int, str]:
+        """See `group_nodes`."""
+        have = Counter[str]()
+        for node, name in self._home.items():
+            if have[name] < self._configs[name].node_count_min:
+                have[name] += 1
+                self._needed[node] = name
+        self._meet_needs(have)
+        return self._place_others(have)
+
+    def _meet_needs(self, have: Counter[str]) -> None:
+        """Give to the group that lacks most, until nobody who lacks some can be helped."""
+        missing = Counter({name: config.node_count_min - have[name] for name, config in self._configs.items()})
+        missing = +missing
+        while missing and len(self._needed) < len(self._nodes):
+            name = max(missing, key=lambda one: (missing[one], one))
+            beyond_help = self._give_one_to(name)
+            for one in beyond_help:
+                missing.pop(one, None)
+            if not beyond_help:
+                have[name] += 1
+                missing[name] -= 1
+                missing = +missing
+
+    def _give_one_to(self, name: str) -> set[str]:
+        """Let a group need one node more, and each of the others as many as before: the shortest row of groups of which
+        each gives a node to the one before it, and the last takes one that nobody needs. If there is none, the groups
+        that this was found true of."""
+        reached, row = {name}, [name]
+        takes: dict[str, tuple[str, int]] = {}
+        for last in row:
+            config = self._configs[last]
+            spare = [one for one in self._nodes if one not in self._needed and accepts(config, self._nodes[one])]
+            if spare:
+                self._pass_on(last, self._best_for(last, spare), takes)
+                return set()
+            for node, owner in self._needed.items():
+                if owner not in reached and accepts(config, self._nodes[node]):
+                    reached.add(owner)
+                    row.append(owner)
+                    takes[owner] = (last, node)
+        return reached
+
+    def _pass_on(self, last: str, node: int, takes: Mapping[str, tuple[str, int]]) -> None:
+        self._needed[node] = last
+        while last in takes:
+            last, node = takes[last]
+            self._needed[node] = last
+
+    def _best_for(self, name: str, spare: list[int]) -> int:
+        """Of nodes that nobody needs: one without a group; else of a group that has too many; else of one that the
+        rules name; else of the one that has most to spare."""
+        to_spare = Counter(self._home[one] for one in self._home if one not in self._needed)
+        held = to_spare + Counter(self._needed.values())
+
+        def rank(node: int) -> tuple[int, int, int]:
+            home = self._home.get(node)
+            if home in (None, name):
+                return 0, 0, node
+            if held[home] > self._configs[home].node_count_max:
+                return 1, -to_spare[home], -node
+            return 2 if self._is_named(home, name) else 3, -to_spare[home], -node
+
+        return min(spare, key=rank)
+
+    def _is_named(self, source: str, target: str) -> bool:
+        """Whether the rules of either group say that nodes of `source` go to `target` first."""
+        return source in self._configs[target].transfer_from or target in self._configs[source].transfer_to
+
+    def _place_others(self, have: Counter[str]) -> dict[int, str]:
+        placed = dict(self._needed)
+        room = {name: config.node_count_max - have[name] for name, config in self._configs.items()}
+        others = [node for node in sorted(self._nodes) if node not in placed]
+        for node in others:
+            home = self._home.get(node)
+            if home is not None and room[home] > 0:
+                placed[node] = home
+                room[home] -= 1
+        for node in others:
+            if node not in placed:
+                placed[node] = self._new_home(node, room)
+                room[placed[node]] -= 1
+        return placed
+
+    def _new_home(self, node: int, room: Mapping[str, int]) -> str:
+        """The group that the rules name, or the one with most room."""
+        home = self._home.get(node)
+        open_to_it = [name for name in room if room[name] > 0 and accepts(self._configs[name], self._nodes[node])]
+        if not open_to_it:
+            return DEFAULT_RESOURCE_GROUP
+        return max(open_to_it, key=lambda one: (home is not None and self._is_named(home, one), room[one], one))

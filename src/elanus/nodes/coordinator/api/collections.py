@@ -1,0 +1,299 @@
+"""The coordinator's calls about collections and their schemas."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from elanus.base.limits import COLLECTION_COUNT_MAX
+from elanus.functions.changes import with_changed_function
+from elanus.functions.schema_changes import changed_schema, index_of, with_fields
+from elanus.meta.catalog import replace
+from elanus.meta.records import Collection
+from elanus.model.errors import (
+    AliasNameConflictError,
+    AliasNotFoundError,
+    BadParameterError,
+    CollectionLimitError,
+    RequestError,
+)
+from elanus.model.index import IndexDefinition
+from elanus.model.requests import (
+    AddFieldRequest,
+    AlterPropertiesRequest,
+    ChangeFunctionRequest,
+    CollectionReply,
+    CollectionRequest,
+    CreateCollectionRequest,
+    ListCollectionsRequest,
+    PartitionInfo,
+    RenameCollectionRequest,
+    SegmentInfo,
+)
+from elanus.model.schema import (
+    CONSISTENCY_PROPERTY,
+    DEFAULT_DATABASE,
+    DEFAULT_PARTITION,
+    DYNAMIC_FIELD_PROPERTY,
+    CollectionSchema,
+)
+from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.model.types import ConsistencyLevel
+from elanus.nodes.coordinator.api import describe
+from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, uninterrupted
+from elanus.nodes.coordinator.api.indexes import Indexing, is_same_index
+from elanus.nodes.coordinator.api.loads import QueryViews
+from elanus.nodes.coordinator.api.rbac import AccessControl
+from elanus.nodes.coordinator.backup.restores import new_vchannels
+from elanus.nodes.coordinator.metadata.alter import (
+    altered,
+    with_altered_field,
+    with_dynamic_field,
+    without_dynamic_field,
+)
+from elanus.nodes.coordinator.metadata.ddl import check_size, with_schema
+from elanus.nodes.coordinator.metadata.ddl_intents import (
+    AlterSchema,
+    CreateCollection,
+    DropCollection,
+    TruncateCollection,
+)
+from elanus.nodes.protocols.contracts import CollectionView
+
+DESCRIPTION_PROPERTY: Final = "collection.description"
+PARTITION_KEY_PARTITIONS: Final = 16
+MAX_COLLECTIONS: Final = "database.max.collections"
+"""Property of a database."""
+
+
+class CollectionDdl(Service):
+    """Creates, alters, drops and describes collections."""
+
+    def __init__(self, ddl: DdlRunner, access: AccessControl, indexing: Indexing, views: QueryViews) -> None:
+        super().__init__(ddl)
+        self._access = access
+        self._indexing = indexing
+        self._views = views
+
+    @confirmed
+    async def describe(self, request: CollectionRequest) -> CollectionView:
+        return describe.view(self.leader, self.leader.catalog.collection(request).record)
+
+    @confirmed
+    async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]:
+        database = self.leader.catalog.database(request.database).record
+        replies = [
+            describe.reply(self.leader, record) for record in self.leader.catalog.in_database(database.database_id)
+        ]
+        return tuple(
+            reply
+            for reply in replies
+            if (not request.names or reply.name in request.names)
+            and (not request.only_loaded or reply.loaded_percentage >= 0)
+        )
+
+    @uninterrupted
+    async def create_collection(self, request: CreateCollectionRequest) -> None:
+        async with self.ddl.exclusive():
+            leader, name = self.leader, request.schema.name
+            database = leader.catalog.database(request.database).record
+            if (database.database_id, name) in leader.catalog.aliases:
+                raise AliasNameConflictError(
+                    database.name,
+                    name,
+                    prefix=f"collection name [{name}] conflicts with an existing alias, please choose a unique name",
+                )
+            existing = leader.catalog.find(database.database_id, name)
+            if existing is not None:
+                check_same(existing.record, request)
+                await self.leader.confirm()
+                return
+            limit = min(COLLECTION_COUNT_MAX, int(database.properties.get(MAX_COLLECTIONS, COLLECTION_COUNT_MAX)))
+            if len(leader.catalog.in_database(database.database_id)) >= limit:
+                raise CollectionLimitError(limit)
+            collection = await self._new_collection(request, database.database_id)
+            check_size(collection)
+            intent_id = (await leader.ids.allocate(1)).first
+            await leader.ddl.begin(intent_id, CreateCollection(collection))
+            await self.ddl.changed(collection.collection_id)
+
+    async def _new_collection(self, request: CreateCollectionRequest, database_id: int) -> Collection:
+        leader = self.leader
+        names = [DEFAULT_PARTITION]
+        if request.schema.partition_key is not None:
+            count = request.partition_count or PARTITION_KEY_PARTITIONS
+            names = [f"{DEFAULT_PARTITION}_{number}" for number in range(count)]
+        ids = await leader.ids.allocate(1 + len(names))
+        created = await leader.oracle.next()
+        return Collection(
+            collection_id=ids.first,
+            database_id=database_id,
+            name=request.schema.name,
+            schema=request.schema,
+            vchannels=new_vchannels(leader.pchannels, ids.first, request.shard_count),
+            partitions=tuple(PartitionInfo(ids.first + 1 + number, name, created) for number, name in enumerate(names)),
+            consistency_level=request.consistency_level,
+            created_timestamp=created,
+            updated_timestamp=created,
+            properties=request.properties,
+        )
+
+    @uninterrupted
+    async def drop_collection(self, request: CollectionRequest) -> None:
+        async with self.ddl.exclusive():
+            leader = self.leader
+            collection = leader.catalog.collection(request).record
+            aliases = leader.catalog.aliases_of(collection.collection_id)
+            if request.collection in aliases:
+                raise AliasNotFoundError(
+                    request.database or DEFAULT_DATABASE,
+                    request.collection,
+                    prefix=f"cannot drop the collection via alias = {request.collection}",
+                )
+            if aliases:
+                raise RequestError(
+                    f"unable to drop the collection [{collection.name}] because it has associated aliases "
+                    f"[{' '.join(aliases)}], please remove all aliases before dropping the collection"
+                )
+            intent_id = (await leader.ids.allocate(1)).first
+            await leader.ddl.begin(intent_id, DropCollection(collection.collection_id))
+            await self.ddl.changed(collection.collection_id)
+            await self._access.tell_grants()
+
+    @uninterrupted
+    async def rename_collection(self, request: RenameCollectionRequest) -> None:
+        async with self.ddl.exclusive():
+            catalog = self.leader.catalog
+            database = catalog.database(request.database).record
+            target = catalog.database(request.new_database).record if request.new_database else database
+            if (database.database_id, request.collection) in catalog.aliases:
+                raise RequestError(f"unsupported use an alias to rename collection, alias:{request.collection}")
+            stored = catalog.collection(request)
+            if target.database_id == database.database_id and request.new_name == stored.record.name:
+                raise BadParameterError("collection name or database name should be different")
+            if (target.database_id, request.new_name) in catalog.aliases:
+                raise RequestError(f"cannot rename collection to an existing alias: {request.new_name}")
+            if catalog.is_name(target.database_id, request.new_name):
+                duplicate = f"{target.name}:{request.new_name}"
+                raise RequestError(f"duplicated new collection name {duplicate} with other collection name or alias")
+            schema = msgspec.structs.replace(stored.record.schema, name=request.new_name)
+            renamed = msgspec.structs.replace(
+                stored.record,
+                name=request.new_name,
+                database_id=target.database_id,
+                schema=schema,
+                updated_timestamp=await self.leader.oracle.next(),
+            )
+            grants = await self._access.moved_grants(
+                (database.name, stored.record.name), (target.name, request.new_name)
+            )
+            await self.ddl.commit(replace(stored, renamed) + grants, renamed.collection_id)
+            await self.ddl.changed(renamed.collection_id)
+            await self._access.tell_grants()
+
+    @uninterrupted
+    async def alter_collection(self, request: AlterPropertiesRequest) -> None:
+        async with self.ddl.exclusive():
+            record = self.leader.catalog.collection(request).record
+            if request.index_name:
+                await self._indexing.alter_index(record, request)
+                return
+            if request.field:
+                await self._alter_field(record, request)
+                return
+            if DYNAMIC_FIELD_PROPERTY in request.properties:
+                wanted = request.properties[DYNAMIC_FIELD_PROPERTY].lower() == "true"
+                if wanted != record.schema.enable_dynamic_field:
+                    change = with_dynamic_field if wanted else without_dynamic_field
+                    await self._alter_schema(record, change(record.schema))
+                return
+            await self._alter_properties(record, request)
+
+    async def _alter_properties(self, record: Collection, request: AlterPropertiesRequest) -> None:
+        """The description and the consistency level are asked for as properties, and are none."""
+        changes: dict[str, object] = {}
+        properties = altered(record.properties, request.properties, request.delete_keys)
+        if DESCRIPTION_PROPERTY in properties:
+            description = properties.pop(DESCRIPTION_PROPERTY)
+            changes["schema"] = msgspec.structs.replace(record.schema, description=description)
+        level = ConsistencyLevel.named(request.properties.get(CONSISTENCY_PROPERTY, ""))
+        if level is not None:
+            changes["consistency_level"] = level
+        properties.pop(CONSISTENCY_PROPERTY, None)
+        new = msgspec.structs.replace(record, properties=properties, **changes)
+        check_size(new)  # before anything else is changed
+        load = self._views.preset_load(new, self.leader.catalog.database_properties(record.database_id))
+        if load is not None:
+            await self._views.serve(load)
+        await self.ddl.replace(record.collection_id, properties=properties, **changes)
+
+    @uninterrupted
+    async def add_field(self, request: AddFieldRequest) -> None:
+        async with self.ddl.exclusive():
+            record = self.leader.catalog.collection(request).record
+            await self._alter_schema(record, with_fields(record.schema, (request.field,)))
+
+    @uninterrupted
+    async def change_function(self, request: ChangeFunctionRequest) -> None:
+        async with self.ddl.exclusive():
+            record = self.leader.catalog.collection(request).record
+            indexed = {index.field_id for index in record.indexes}
+            await self._alter_schema(record, with_changed_function(record.schema, request, indexed))
+
+    @uninterrupted
+    async def change_schema(self, request: ChangeSchemaRequest) -> None:
+        async with self.ddl.exclusive():
+            record = self.leader.catalog.collection(request).record
+            change = request.change
+            schema = changed_schema(record.schema, change, record.properties)
+            index = None
+            if isinstance(change, AddFunctionField | AddIndexedField):
+                index = index_of(schema, change, (await self.leader.ids.allocate(1)).first)
+                is_same_index(record, index)  # refuses a name that another one has
+            await self._alter_schema(record, schema, index)
+
+    async def _alter_schema(
+        self, record: Collection, schema: CollectionSchema, index: IndexDefinition | None = None
+    ) -> None:
+        """A schema with other fields: every shard must know it before rows of it are written."""
+        leader = self.leader
+        newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
+        intent_id = (await leader.ids.allocate(1)).first
+        change = AlterSchema(record.collection_id, newer, await leader.oracle.next(), index)
+        check_size(with_schema(record, change))
+        await leader.ddl.begin(intent_id, change)
+        await self.ddl.changed(record.collection_id)
+
+    @uninterrupted
+    async def truncate_collection(self, request: CollectionRequest) -> None:
+        async with self.ddl.exclusive():
+            leader = self.leader
+            record = leader.catalog.collection(request).record
+            ids = await leader.ids.allocate(1 + len(record.partitions))
+            partitions = tuple(
+                msgspec.structs.replace(partition, partition_id=ids.first + 1 + number)
+                for number, partition in enumerate(record.partitions)
+            )
+            await leader.ddl.begin(ids.first, TruncateCollection(record.collection_id, partitions))
+            await self.ddl.changed(record.collection_id)
+        await leader.reconcile(record.collection_id)
+
+    async def _alter_field(self, record: Collection, request: AlterPropertiesRequest) -> None:
+        await self.ddl.replace(record.collection_id, schema=with_altered_field(record.schema, request))
+
+    async def segments(self, collection_id: int) -> tuple[SegmentInfo, ...]:
+        record = self.leader.catalog.collection(CollectionRequest(collection_id=collection_id)).record
+        return await describe.segments(self.leader, record)
+
+
+def check_same(existing: Collection, request: CreateCollectionRequest) -> None:
+    """Refuse to create a collection whose name another one has."""
+    same = (
+        existing.schema == request.schema
+        and len(existing.vchannels) == request.shard_count
+        and existing.consistency_level == request.consistency_level
+        and existing.properties == request.properties
+    )
+    if not same:
+        raise RequestError(f"create duplicate collection with different parameters, collection: {existing.name}")

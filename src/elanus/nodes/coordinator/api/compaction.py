@@ -1,0 +1,44 @@
+"""The coordinator's calls about manual compaction."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from elanus.model.errors import (
+    UnsupportedError,
+)
+from elanus.model.requests import (
+    CollectionRequest,
+    CompactionState,
+    CompactReply,
+    CompactRequest,
+)
+from elanus.model.types import DataType
+from elanus.nodes.coordinator.api.base import Service
+from elanus.rows.schema import UNCLUSTERED_TYPES
+
+UNORDERED_TYPES: Final = UNCLUSTERED_TYPES | {DataType.ARRAY, DataType.JSON, DataType.GEOMETRY}
+
+
+class Compaction(Service):
+    """Starts manual compactions and reports their progress; `jobs/scheduler.py` runs them."""
+
+    async def compact(self, request: CompactRequest) -> CompactReply:
+        leader = self.leader
+        record = leader.catalog.collection(request).record
+        compaction_id = (await leader.ids.allocate(1)).first
+        key = None
+        if request.major:
+            key = next((field for field in record.schema.fields if field.is_clustering_key), None)
+            if key is None:
+                return CompactReply(-1, 0)
+            if key.data_type in UNORDERED_TYPES:
+                raise UnsupportedError(f"clustering by a field of type {key.data_type.label}")
+        planned = await leader.background.compact(record, compaction_id, request, key)
+        return CompactReply(compaction_id, planned) if planned else CompactReply(-1, 0)
+
+    async def compaction_state(self, compaction_id: int) -> CompactionState:
+        return self.leader.background.compaction_state(compaction_id)
+
+    async def compaction_tasks(self, request: CollectionRequest) -> CompactionState:
+        return self.leader.background.compaction_tasks(self.leader.catalog.collection(request).record)

@@ -1,0 +1,61 @@
+"""The coordinator's calls about partitions."""
+
+from __future__ import annotations
+
+import msgspec
+
+from elanus.base.limits import PARTITION_COUNT_MAX
+from elanus.model.errors import (
+    BadParameterError,
+    RequestError,
+)
+from elanus.model.requests import (
+    PartitionInfo,
+    PartitionRequest,
+)
+from elanus.nodes.coordinator.api import describe
+from elanus.nodes.coordinator.api.base import Service, uninterrupted
+from elanus.nodes.coordinator.metadata.ddl import check_size
+from elanus.nodes.coordinator.metadata.ddl_intents import (
+    CreatePartition,
+    DropPartition,
+)
+
+
+class PartitionDdl(Service):
+    """Creates and drops partitions."""
+
+    @uninterrupted
+    async def create_partition(self, request: PartitionRequest) -> None:
+        async with self.ddl.exclusive():
+            leader = self.leader
+            record = leader.catalog.collection(request).record
+            if any(partition.name == request.partition for partition in record.partitions):
+                await self.leader.confirm()
+                return
+            if len(record.partitions) >= PARTITION_COUNT_MAX:
+                raise BadParameterError(
+                    f"partition number ({len(record.partitions)}) exceeds max configuration ({PARTITION_COUNT_MAX})"
+                )
+            ids = await leader.ids.allocate(2)
+            partition = PartitionInfo(ids.first, request.partition, await leader.oracle.next())
+            check_size(msgspec.structs.replace(record, partitions=(*record.partitions, partition)))
+            await leader.ddl.begin(ids.first + 1, CreatePartition(record.collection_id, partition))
+            await self.ddl.changed(record.collection_id)
+
+    @uninterrupted
+    async def drop_partition(self, request: PartitionRequest) -> None:
+        async with self.ddl.exclusive():
+            leader = self.leader
+            record = leader.catalog.collection(request).record
+            found = [partition for partition in record.partitions if partition.name == request.partition]
+            if not found:
+                await self.leader.confirm()
+                return
+            partition_id = found[0].partition_id
+            loaded = describe.loaded_partition_ids(leader, record)
+            if loaded is not None and partition_id in loaded:
+                raise RequestError("partition cannot be dropped, partition is loaded, please release it first")
+            intent_id = (await leader.ids.allocate(1)).first
+            await leader.ddl.begin(intent_id, DropPartition(record.collection_id, partition_id))
+            await self.ddl.changed(record.collection_id)

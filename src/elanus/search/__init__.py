@@ -1,1 +1,1 @@
-"""Searching and querying over segment readers: masks, execution, and the reduction of partial results."""
+"""Search and query execution over segments: row masks, per-segment execution, and merging of partial results."""

@@ -1,9 +1,9 @@
-"""Executing a shard read over segment readers: decide inline or on a compute thread, search or query each, reduce.
+"""Executes a shard read: searches or queries each segment, inline or on a compute thread, and merges the results.
 
-The same code serves growing segments at the delegator and sealed ones at query nodes. Segments are worked on side by
-side while cores are free (`lanes`). Masks are put together on the event loop (they touch data the loop changes in
-place); what a dear filter keeps, the kernels, and whatever grows with the number of keys, hits or bytes run where
-`base.weight` says.
+The same code serves growing segments on the delegator and sealed segments on query nodes. Segments are processed
+concurrently while cores are free (`parallel`). Masks are combined on the event loop, because they read data that the
+loop modifies in place. Expensive filters, search kernels, and any work that grows with the number of keys, hits or
+bytes are offloaded by estimated cost (`base.runtime.offload`).
 """
 
 from __future__ import annotations
@@ -58,15 +58,17 @@ from elanus.segment.vector_columns import query_array
 
 PARALLEL_QUERIES_MIN: Final = 16
 GROWTH: Final = 4
-"""How many times more rows are asked for where those found do not settle the best k."""
+"""Factor by which k grows when the rows found so far do not determine the top k."""
 _KEY_BYTES: Final = 64
-"""Counted for a row's key, timestamp and places."""
+"""Estimated size of a row's key, timestamp and offsets."""
 
 
 class SegmentSearch(NamedTuple):
-    """A search of one segment: of the rows in `mask` (None: all). `boosts` are the filters of the query's boosts.
-    Where elements of `lists` are searched, the vectors, the mask and what is found are of elements, not of rows.
-    `loop_time` is shared by the searches of one request."""
+    """A search of the rows in `mask` (None: all) of one segment.
+
+    `boosts` are the filters of the query's boosts. In an element-level search of `lists`, the vectors, the mask and the
+    results refer to elements, not rows. `loop_time` is shared by all searches of one request.
+    """
 
     reader: SegmentReader
     vector: VectorQuery
@@ -83,13 +85,15 @@ class SegmentSearch(NamedTuple):
 
     @property
     def first_k(self) -> int:
-        """How many of the nearest rows to look at first."""
+        """Number of nearest rows to fetch in the first round."""
         return min(self.vector.k + self._orders_ties, self.passing)
 
     def next_k(self, k: int, nearest: BestRows, hits: Hits) -> int:
-        """How many to look at after the `k` nearest, of which these hits were made; 0 where the hits are the best ones.
-        There may be better ones where repeated keys leave fewer than there could be, and where rows beyond the last one
-        may be as near and have smaller keys."""
+        """Return k for the next round, or 0 if `hits`, made from the `k` nearest rows, are final.
+
+        Another round is needed if duplicate keys left too few hits, or if rows beyond the last one may tie with it and
+        have smaller keys.
+        """
         if not self.reader.may_repeat_keys or k >= self.passing:
             return 0
         wanting = hits.counts < self.vector.k
@@ -99,11 +103,11 @@ class SegmentSearch(NamedTuple):
 
     @property
     def _orders_ties(self) -> bool:
-        """Whether rows stand in no order of keys, by which equal scores are ordered."""
+        """Whether ties need extra work: they are broken by key, and these rows are not in key order."""
         return self.reader.may_repeat_keys and self.vector.boosting is None and self.vector.segment_chain is None
 
     def hits(self, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
-        """What was found at that moment as hits: padding dropped, keys and fields taken."""
+        """Convert the nearest rows to hits read at `timestamp`: drop the padding and fetch keys and fields."""
         if nearest.is_full:
             counts = np.array([nearest.rows.shape[1]] * len(nearest.rows))
             rows, scores = nearest.rows.ravel(), nearest.scores.ravel()
@@ -128,7 +132,7 @@ class SegmentSearch(NamedTuple):
 
 
 class Execution:
-    """Searches and queries segments, on `threads` threads at most; holds the cache of masks."""
+    """Searches and queries segments on at most `threads` threads, and owns the mask cache."""
 
     def __init__(self, compute: Compute, chance: Random, threads: int) -> None:
         self._compute = compute
@@ -139,14 +143,14 @@ class Execution:
 
     @staticmethod
     def larger_is_better(vector: VectorQuery) -> bool:
-        """Direction of the scores that a search of vectors gives, which chains may change."""
+        """Return the direction of the raw search scores, before any function chain."""
         return Metric(vector.metric).larger_is_better
 
     # --- search -----------------------------------------------------------------------------------------------------
     async def search(
         self, readers: Sequence[SegmentReader], read: ShardRead, schema: CollectionSchema, visibility: Visibility
     ) -> Hits:
-        """The best k hits of each query over all readers, each key once."""
+        """Return the top k hits of each query over all readers, with each key at most once."""
         assert read.vector is not None
         vector, metric = _as_searched(read.vector, schema), Metric(read.vector.metric)
         visibility = _with_expiry(visibility, read)
@@ -190,12 +194,12 @@ class Execution:
         return await run_weighed(self._compute, merging_us(parts), merged_on_node, parts, vector)
 
     async def _make_masks(self, readers: Sequence[SegmentReader], filter_: Filter) -> None:
-        """Masks that take long to make are made on a compute thread, and kept for what follows."""
+        """Compute expensive filter masks on a compute thread and cache them."""
         for unknown in unknown_masks(readers, filter_, self.masks, INLINE_US_MAX):
             keep_mask(unknown, await self._compute.run(evaluate, filter_, unknown.source), self.masks)
 
     def mask(self, reader: SegmentReader, filter_: Filter, visibility: Visibility, field_id: int) -> RowMask | None:
-        """The rows that can be seen, pass, and have a value in that vector field; None where all do."""
+        """Return the rows that are visible, match the filter and have a non-null vector. None means all."""
         mask = row_mask(reader, filter_, visibility, self._masking)
         valid = reader.column(field_id).valid
         if valid is None:
@@ -203,7 +207,7 @@ class Execution:
         return RowMask.of(valid if mask is None else mask.keep & valid)
 
     async def _search_groups(self, one: SegmentSearch, read: ShardRead) -> Hits:
-        """Best k groups of one segment."""
+        """Return the top k groups of one segment."""
         vector = one.vector
         assert vector.grouping is not None
 
@@ -216,8 +220,10 @@ class Execution:
         return await search.run(read)
 
     async def _search_owners(self, one: SegmentSearch, read: ShardRead) -> Hits:
-        """The k rows with the best elements, each with its best ones: ever more of the nearest elements are looked at
-        until there are enough rows, for a strict search full ones."""
+        """Return the k rows with the best elements, each with its best elements.
+
+        Fetch more and more of the nearest elements until there are enough rows (full ones, in a strict search).
+        """
         vector, grouping, passing = one.vector, one.vector.grouping, one.passing
         assert grouping is not None
         k = min(max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * vector.k * grouping.size), passing)
@@ -237,7 +243,7 @@ class Execution:
             k = min(GROWTH * k, passing)
 
     async def _search_one(self, one: SegmentSearch, read: ShardRead) -> Hits:
-        """Best k of one segment."""
+        """Return the top k hits of one segment."""
         k = one.first_k
         while True:
             nearest = await self._nearest(one, k)
@@ -250,7 +256,7 @@ class Execution:
                 return hits
 
     def as_hits(self, one: SegmentSearch, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
-        """What was found at that moment, boosted and chained, each key once."""
+        """Convert the nearest rows to hits: apply boosts and the segment chain, and deduplicate keys."""
         vector, may_repeat_keys = one.vector, one.reader.may_repeat_keys
         if not may_repeat_keys and vector.boosting is None and vector.segment_chain is None:
             return one.hits(nearest, field_ids, timestamp)
@@ -285,7 +291,7 @@ class Execution:
     async def query(
         self, readers: Sequence[SegmentReader], read: ShardRead, schema: CollectionSchema, visibility: Visibility
     ) -> Found:
-        """Matching rows in key order, at most `read.limit`, or their number, or what else the read asks about them."""
+        """Return at most `read.limit` matching rows in key order, or the count, aggregates or statistics requested."""
         visibility = _with_expiry(visibility, read)
         if read.terms is not None:
             return await self._count_terms(readers, read.terms, schema, visibility)
@@ -319,7 +325,7 @@ class Execution:
     async def _count_terms(
         self, readers: Sequence[SegmentReader], asked: TermQuestion, schema: CollectionSchema, visibility: Visibility
     ) -> Found:
-        """How all texts that can be seen use these terms."""
+        """Return the BM25 statistics of these terms over all visible rows."""
         everything = parse_filter("", schema)
         masks = [self.mask(reader, everything, visibility, asked.field_id) for reader in readers]
         parts = counted_at_once(readers, asked, masks)
@@ -330,8 +336,11 @@ class Execution:
 
 
 def _owners_of(one: SegmentSearch, nearest: BestRows, read: ShardRead, is_last: bool) -> Hits:
-    """The rows of the nearest elements. While there may be more, elements as near as the last one don't count where
-    rows stand in no order of keys: others as near may have smaller keys."""
+    """Group the nearest elements by row.
+
+    If rows are not in key order and more elements may follow, elements that tie with the last one are ignored: an
+    unseen element with the same score may have a smaller key.
+    """
     if one.reader.may_repeat_keys and not is_last:
         is_open = (nearest.scores == nearest.scores[:, -1:]) & (nearest.rows[:, -1:] >= 0)
         nearest = BestRows(nearest.scores, np.where(is_open, -1, nearest.rows))
@@ -340,7 +349,7 @@ def _owners_of(one: SegmentSearch, nearest: BestRows, read: ShardRead, is_last: 
 
 
 def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
-    """The hits of several segments as one, and what the node's chain makes of them."""
+    """Merge the hits of several segments and apply the node-level function chain."""
     before = msgspec.structs.replace(vector, node_chain=None)
     hits = parts[0] if len(parts) == 1 else merge_searched(parts, before)
     if vector.node_chain is None:
@@ -350,14 +359,14 @@ def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 
 
 def without_hits(readers: Sequence[SegmentReader], query_count: int, field_ids: Sequence[int], timestamp: int) -> Hits:
-    """The answer where nothing was found at that moment."""
+    """Return an empty result read at `timestamp`."""
     hits = empty_hits(query_count, readers[0].keys if readers else None)
     fields = {field_id: readers[0].column(field_id).slice(0, 0) for field_id in field_ids} if readers else {}
     return msgspec.structs.replace(hits, fields=fields, read_timestamp=timestamp)
 
 
 def with_range(vector: VectorQuery) -> dict[str, Any]:
-    """The index's search parameters, and the range where one is asked for."""
+    """Return the index search parameters, including the bounds of a range search."""
     params = dict(vector.params)
     if vector.radius is not None:
         params["radius"] = vector.radius
@@ -367,14 +376,14 @@ def with_range(vector: VectorQuery) -> dict[str, Any]:
 
 
 def _last_scores(hits: Hits) -> np.ndarray:
-    """The score of each query's last hit, NaN of one without any."""
+    """Return the score of each query's last hit, or NaN for a query without hits."""
     if len(hits.counts) == 1 and len(hits.scores):
         return hits.scores[-1:]
     return np.append(hits.scores, np.nan)[np.where(hits.counts > 0, np.cumsum(hits.counts) - 1, -1)]
 
 
 def _found(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, timestamp: int) -> Found:
-    """What the read wants to know of these rows of one segment."""
+    """Build one segment's query result from its matching rows."""
     if read.count_only:
         count = len(rows) if filter_.elements is None else len(element_places(filter_.elements, reader, rows).values)
         return Found(row_count=count, read_timestamp=timestamp)
@@ -400,15 +409,14 @@ def _found(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, 
 
 
 def _answering_us(reader: SegmentReader, row_count: int, read: ShardRead) -> float:
-    """About what it takes to answer from so many rows of one segment: all are looked at where they must be put in
-    order, else those that are returned."""
+    """Estimate the cost of `_found`: sorting or aggregating touches all rows, otherwise only the returned ones."""
     is_sorted = reader.may_repeat_keys or read.order or read.aggregation is not None
     returned = row_count if read.limit < 0 or read.aggregation is not None else min(row_count, read.limit)
     return HIT_US * row_count * bool(is_sorted) + BYTE_US * returned * row_bytes(reader, _wanted(read))
 
 
 def _wanted(read: ShardRead) -> tuple[int, ...]:
-    """The fields whose values make the answer."""
+    """Return the ids of the fields that the result is built from."""
     if read.aggregation is None:
         return read.output_field_ids
     aggregated = (one.field_id for one in read.aggregation.aggregates if one.field_id)
@@ -416,7 +424,7 @@ def _wanted(read: ShardRead) -> tuple[int, ...]:
 
 
 def _looked_at(read: ShardRead, filters: Sequence[Filter], schema: CollectionSchema) -> set[int]:
-    """All fields whose columns the read may look at."""
+    """Return the ids of all fields that the read may access."""
     fields = {schema.primary.field_id, *_wanted(read)}
     if read.expiry is not None:
         fields.add(read.expiry.field_id)
@@ -430,14 +438,14 @@ def _looked_at(read: ShardRead, filters: Sequence[Filter], schema: CollectionSch
 def _hold(
     readers: Sequence[SegmentReader], read: ShardRead, filters: Sequence[Filter], schema: CollectionSchema
 ) -> None:
-    """Fix the columns of growing segments that threads will read, as rows may be added while they do."""
+    """Materialize the growing segments' columns that threads will read, since rows may be appended meanwhile."""
     for reader in readers:
         if isinstance(reader, GrowingReader):
             reader.held(_looked_at(read, filters, schema))
 
 
 def row_bytes(reader: SegmentReader, field_ids: Sequence[int]) -> float:
-    """About what these fields of a row take, with its key and timestamp."""
+    """Estimate the size of these fields of one row, plus its key and timestamp."""
     return _KEY_BYTES + sum(reader.value_bytes(field_id) for field_id in field_ids)
 
 
@@ -454,7 +462,7 @@ def _with_expiry(visibility: Visibility, read: ShardRead) -> Visibility:
 
 
 def _as_searched(vector: VectorQuery, schema: CollectionSchema) -> VectorQuery:
-    """The query with its vectors as the search of their field takes them."""
+    """Return the query with its vectors converted to the dtype that the field's search uses."""
     if vector.queries.dtype == np.float32 and vector.queries.flags.c_contiguous:
         return vector
     field = schema.field_by_id(vector.field_id)

@@ -1,10 +1,9 @@
-"""Which rows of a segment a read may see and its filter keeps, with caches of what cannot change any more.
+"""Row masks: the rows of a segment that are visible to a read and match its filter, and their caches.
 
-The outcome of a filter over a sealed segment depends on data that never changes, so it is kept per (segment, filter);
-over a growing segment it is kept for the rows that were there, and made longer (see `segment.growing.PrefixMasks`).
-Deletes, time to live and expiry are no part of either. The union of a sealed segment's mask with its deletes is kept
-too, under the segment's delete version, as long as the read's timestamp lies above everything the segment holds. What
-sealed segments need lives in one bounded cache, oldest use out first.
+A filter's result over a sealed segment is immutable, so it is cached per (segment, filter). Over a growing segment it
+is cached for the existing rows and extended later (`segment.growing.PrefixMasks`). Neither includes deletes or TTL. A
+sealed segment's mask combined with its deletes is cached too, keyed by the segment's delete version, and used while the
+read timestamp covers every write and delete in the segment. All masks of sealed segments share one bounded LRU cache.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ from elanus.segment.sealed import SealedSegment
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 CACHE_ENTRIES_MAX: Final = 4096
 _COMPARISON_US: Final = 0.001
-"""A row's share of one numeric comparison over a column."""
+"""Cost per row of one numeric comparison."""
 
 
 class MaskCache:
-    """Row masks by key, bounded in bytes and entries."""
+    """LRU cache of row masks, bounded in bytes and entries."""
 
     def __init__(self) -> None:
         self.living = LivingRows()
@@ -42,14 +41,13 @@ class MaskCache:
         self._bytes = 0
 
     def get(self, key: tuple[object, ...]) -> RowMask | None:
-        """The mask kept under `key`."""
         mask = self._masks.get(key)
         if mask is not None:
             self._masks.move_to_end(key)
         return mask
 
     def put(self, key: tuple[object, ...], mask: RowMask) -> None:
-        """Keep a mask, dropping the least recently used ones when there is no room."""
+        """Cache a mask, evicting the least recently used ones as needed."""
         if key in self._masks or mask.keep.nbytes > CACHE_BYTES_MAX:
             return
         self._masks[key] = mask
@@ -60,12 +58,12 @@ class MaskCache:
 
     @property
     def entry_count(self) -> int:
-        """Masks kept."""
+        """Number of cached masks."""
         return len(self._masks)
 
     @property
     def nbytes(self) -> int:
-        """Their size."""
+        """Total size of the cached masks."""
         return self._bytes
 
     def forget_segment(self, segment_id: int) -> None:
@@ -77,14 +75,14 @@ class MaskCache:
 
 @dataclass(frozen=True, slots=True)
 class Masking:
-    """What masks are made with: a cache for sealed segments, and chance for `random_sample`."""
+    """What computing a mask needs: the cache for sealed segments and the random source for `random_sample`."""
 
     cache: MaskCache
     chance: Random
 
 
 def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, masking: Masking) -> RowMask | None:
-    """The rows that are visible and pass; None when all do."""
+    """Return the rows that are visible and match the filter. None means all."""
     if isinstance(reader, SealedSegment) and filter_.cache_key is not None:
         found, living = (
             _sealed_mask(reader, filter_, visibility, masking.cache),
@@ -93,7 +91,7 @@ def row_mask(reader: SegmentReader, filter_: Filter, visibility: Visibility, mas
         return found if living is None else RowMask.of(living if found is None else found.keep & living)
     mask = _visible(reader, visibility, masking.cache)
     if filter_.sample is not None:
-        # Sampled are the rows that can be seen, so that a deleted one takes nobody's place.
+        # Sample only visible rows, so that a deleted row does not take a live row's slot.
         mask = evaluate(filter_, reader, chance=masking.chance, among=mask)
     elif filter_.root is not None:
         kept = _growing_mask(reader, filter_) if isinstance(reader, GrowingReader) else evaluate(filter_, reader)
@@ -106,7 +104,7 @@ def _living(reader: SegmentReader, visibility: Visibility, cache: MaskCache) -> 
 
 
 def _visible(reader: SegmentReader, visibility: Visibility, cache: MaskCache, rows: Rows | None = None) -> Mask | None:
-    """Which of all rows, or of `rows`, the read may see and are not gone by their own time; None when all."""
+    """Return the mask of visible, unexpired rows among all rows or `rows`. None means all."""
     mask, living = reader.visible(visibility, rows), _living(reader, visibility, cache)
     if living is None:
         return mask
@@ -115,7 +113,7 @@ def _visible(reader: SegmentReader, visibility: Visibility, cache: MaskCache, ro
 
 
 class _Tail:
-    """The rows of a growing segment from one on, as a source; implements `expr.texts.GrowingSource`."""
+    """The rows of a growing segment from `start` on; implements `text_match.GrowingSource`."""
 
     def __init__(self, reader: GrowingReader, start: int) -> None:
         self._reader = reader
@@ -124,11 +122,10 @@ class _Tail:
         self.texts = reader.texts
 
     def column(self, field_id: int) -> Column:
-        """All values of one field."""
         return self._reader.column(field_id).slice(self.first_row, self._reader.row_count)
 
     def whole_column(self, field_id: int) -> Column:
-        """Those before the first row too."""
+        """Return the column including the rows before `first_row`."""
         return self._reader.column(field_id)
 
 
@@ -178,13 +175,15 @@ def _key(segment: SealedSegment, filter_: Filter) -> tuple[object, ...]:
 
 
 def filter_mask(segment: SealedSegment, filter_: Filter) -> RowMask:
-    """The rows that the filter keeps, seen or not."""
+    """Return the rows that match the filter, whether visible or not."""
     return RowMask.of(evaluate(filter_, segment))
 
 
 class UnknownMask(NamedTuple):
-    """Rows of a reader about which the filter `key` is still to be asked: all of a sealed segment, or those of a
-    growing one from `start` on. Nothing of `source` changes, so that any thread may evaluate the filter over it."""
+    """Rows for which the filter `key` has no cached mask: a sealed segment, or a growing one from `start` on.
+
+    `source` is immutable, so any thread may evaluate the filter over it.
+    """
 
     reader: SealedSegment | GrowingReader
     key: str
@@ -195,19 +194,19 @@ class UnknownMask(NamedTuple):
 def unknown_masks(
     readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache, us_max: float
 ) -> list[UnknownMask]:
-    """The masks that are not kept and take more than `us_max` to make."""
+    """Return the uncached masks that cost more than `us_max` to compute."""
     return [one for one, cost_us in _unknown(readers, filter_, cache) if cost_us > us_max]
 
 
 def masks_us(readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache) -> float:
-    """About what it takes to make the masks that are not kept."""
+    """Estimate the cost of computing all uncached masks."""
     return sum(cost_us for _, cost_us in _unknown(readers, filter_, cache))
 
 
 def _unknown(
     readers: Sequence[SegmentReader], filter_: Filter, cache: MaskCache
 ) -> Sequence[tuple[UnknownMask, float]]:
-    """The masks that are not kept, and what each takes."""
+    """Return the uncached masks, each with its estimated cost."""
     key = filter_.cache_key
     if filter_.root is None or key is None:
         return ()
@@ -221,7 +220,7 @@ def _unknown(
 
 
 def keep_mask(unknown: UnknownMask, mask: Mask, cache: MaskCache) -> None:
-    """Remember what the filter keeps of it."""
+    """Cache the computed mask."""
     if isinstance(unknown.reader, SealedSegment):
         cache.put((unknown.reader.entry.segment_id, unknown.key), RowMask.of(mask))
     else:
@@ -229,7 +228,7 @@ def keep_mask(unknown: UnknownMask, mask: Mask, cache: MaskCache) -> None:
 
 
 def among_elements(reader: SegmentReader, filter_: Filter, mask: RowMask | None, cache: MaskCache) -> RowMask | None:
-    """Of the elements in `mask` (None: all of the reader's) those that an `element_filter` means."""
+    """Return the elements in `mask` (None: all) that match the `element_filter`."""
     if filter_.elements is None:
         return mask
     key = (reader.entry.segment_id, filter_.cache_key, "elements") if isinstance(reader, SealedSegment) else None
@@ -244,7 +243,7 @@ def among_elements(reader: SegmentReader, filter_: Filter, mask: RowMask | None,
 def counted_rows(
     reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: Masking
 ) -> int:
-    """How many rows `matching_rows` names."""
+    """Return the number of rows that `matching_rows` would return."""
     if named_values(filter_, schema.primary.field_id) is not None:
         return len(matching_rows(reader, filter_, visibility, schema, masking))
     mask = row_mask(reader, filter_, visibility, masking)
@@ -254,7 +253,7 @@ def counted_rows(
 def matching_rows(
     reader: SegmentReader, filter_: Filter, visibility: Visibility, schema: CollectionSchema, masking: Masking
 ) -> Rows:
-    """The rows that are visible and pass, ascending; by key lookup where the filter names its keys."""
+    """Return the visible rows that match, in ascending order. Uses key lookup if the filter lists primary keys."""
     keys = named_values(filter_, schema.primary.field_id)
     if keys is None:
         mask = row_mask(reader, filter_, visibility, masking)

@@ -1,8 +1,8 @@
-"""Lets a read work on several segments at once, on the cores that no other read needs.
+"""Intra-query parallelism: a read processes several segments concurrently on cores that no other read needs.
 
-Each read has a lane of its own, in which it takes one segment after another. While cores are free it takes further
-lanes beside it; they end at the next segment once as many reads are at work as there are cores. So a read alone has the
-whole machine, and among many each has its core, as if there were no further lanes.
+Each read has one lane, in which it processes segments sequentially. While cores are idle it opens extra lanes. These
+stop before their next segment once all cores are busy. So a lone read uses the whole machine, and under load each read
+gets one core, as if there were no extra lanes.
 """
 
 from __future__ import annotations
@@ -18,15 +18,17 @@ R = TypeVar("R")
 
 
 class Lanes:
-    """See the module's head. `cores`: how many threads serve this process."""
+    """Shares cores among concurrent reads. `cores` is the number of compute threads of this process."""
 
     def __init__(self, cores: int) -> None:
         self._cores = cores
         self._busy = 0
 
     async def each(self, work: Sequence[T], do: Callable[[T], Awaitable[R]]) -> list[R]:
-        """What `do` answers to each, in order. Further lanes begin when the first one waits for a thread, so that light
-        work is done without them."""
+        """Return the result of `do` for each item, in order.
+
+        Extra lanes start only when the first lane waits for a thread, so cheap work runs without them.
+        """
         further = min(len(work) - 1, self._cores - self._busy - 1)
         if further <= 0:
             self._busy += 1

@@ -1,10 +1,10 @@
-"""A search of segments again, with other vectors, at once.
+"""Prepared searches: repeat a search of segments with new query vectors, synchronously on the event loop.
 
-It takes the steps of `execute` that a light search for the best rows takes, and no others. What may have changed since
-is asked for each time, as there: the mask and the index of a segment.
+This path takes only the steps that `execute` takes for a cheap top-k search. Like `execute`, it looks up whatever may
+have changed on every call: each segment's mask and index.
 
-A search is planned first, and made when all others are planned, too, that belong to the same request. Each step counts
-against the time that the event loop has left for that request, so that what takes too long is not begun.
+All searches of a request are planned before any of them runs. Each step is charged to the request's event loop time
+budget, so that work that would exceed the budget never starts.
 """
 
 from __future__ import annotations
@@ -32,12 +32,14 @@ from elanus.segment.sealed import SealedSegment
 from elanus.segment.vector_columns import query_array
 
 Ready: TypeAlias = Callable[[], Hits | None]
-"""A search that is planned, to be made before anything else happens. None where equal scores or repeated keys turn out
-to ask for more than there is time for."""
+"""A planned search, which must run before the event loop yields.
+
+It returns None if ties or duplicate keys need more work than the time budget allows.
+"""
 
 
 def is_repeatable(read: ShardRead, schema: CollectionSchema) -> bool:
-    """Whether `SearchAgain` can make the search: for rows, whose time to live never ends."""
+    """Return whether `SearchAgain` supports the read: a plain row-level search without a TTL."""
     vector = read.vector
     if vector is None or not vector.is_plain:
         return False
@@ -48,7 +50,7 @@ def is_repeatable(read: ShardRead, schema: CollectionSchema) -> bool:
 
 
 def all_hits(searches: Sequence[Ready], vector: VectorQuery) -> Hits | None:
-    """The hits of these searches, at least one, as one; None where one of them ends without."""
+    """Run one or more planned searches and merge their hits. Return None if any of them does."""
     parts: list[Hits] = []
     for search in searches:
         hits = search()
@@ -59,8 +61,7 @@ def all_hits(searches: Sequence[Ready], vector: VectorQuery) -> Hits | None:
 
 
 class Way(NamedTuple):
-    """How one segment is searched by this index: a look at the `k` nearest rows by `search`, which takes `cost_us` with
-    what is made of them."""
+    """The plan for one segment and index: `search` fetches the `k` nearest rows. `cost_us` includes building hits."""
 
     one: SegmentSearch
     vector_index: VectorIndex | None
@@ -70,7 +71,7 @@ class Way(NamedTuple):
 
 
 class SearchAgain:
-    """A read that `is_repeatable`, by as many other vectors of the same type. It holds on to no segment."""
+    """An `is_repeatable` read, prepared for the same number and type of query vectors. It references no segment."""
 
     def __init__(self, execution: Execution, read: ShardRead, schema: CollectionSchema) -> None:
         vector = read.vector
@@ -93,10 +94,10 @@ class SearchAgain:
         loop_time: LoopTime,
         ways: dict[int, Way],
     ) -> Ready | None:
-        """The search of these segments at that moment; None where a thread had better make it.
+        """Plan the search of these segments at `timestamp`. Return None if it should run on a thread instead.
 
-        `ways`: how they were searched before, by their places. Where all rows pass, that is kept there; masks are too
-        large for it."""
+        `ways` caches plans by segment position. Only unmasked plans are cached, because masks are too large.
+        """
         masks = self._execution.masks
         if self._filter.root is not None and not loop_time.covers(masks_us(segments, self._filter, masks)):
             return None
@@ -142,7 +143,7 @@ class SearchAgain:
 
 
 class SegmentsAgain:
-    """The same of these sealed segments; of none any more when one of them was let go."""
+    """A prepared search bound to sealed segments. Releasing any of them unbinds all."""
 
     def __init__(self, search: SearchAgain, segments: tuple[SealedSegment, ...]) -> None:
         self.segments = segments
@@ -150,10 +151,10 @@ class SegmentsAgain:
         self._ways: dict[int, Way] = {}
 
     def let_go(self, segment: SealedSegment) -> None:
-        """Hold on to nothing any more, if this is one of the segments."""
+        """Drop all segment references if `segment` is one of the bound segments."""
         if segment in self.segments:
             self.segments, self._ways = (), {}
 
     def ready(self, queries: np.ndarray, timestamp: int, loop_time: LoopTime) -> Ready | None:
-        """See `SearchAgain.ready`."""
+        """Plan the search of the bound segments; see `SearchAgain.ready`."""
         return self._search.ready(self.segments, queries, timestamp, loop_time, self._ways)

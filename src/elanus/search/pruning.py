@@ -1,11 +1,13 @@
-"""Which sealed segments a filter rules out, told from the ranges of their values alone.
+"""Segment pruning: uses min/max statistics to skip sealed segments that a filter rules out.
 
-A segment is left out only if no row between its bounds could pass. The rule looks at one leaf of the filter at a time:
-where may it be TRUE, and where FALSE? A leaf about which ranges tell nothing may be either everywhere, and so may every
-leaf on a segment that has no range of the field. Above the leaves stand only AND and OR (see `expr.tree`).
+A segment is skipped only if no row within its bounds could match. Each leaf of the filter is considered separately: in
+which segments may it be TRUE, and in which FALSE? A leaf that ranges cannot decide may be either in every segment, and
+so may any leaf in a segment without a range for its field. The only operators above the leaves are AND and OR (see
+`expr.binding.bound_tree`).
 
-The segments of a view are the rows of a few small columns here, so that a filter takes microseconds however many there
-are. Bounds of strings are cut, so constants are cut alike, and what is equal then may be less or greater.
+The bounds of a view's segments are stored as a few small columns, so pruning takes microseconds however many segments
+there are. String bounds are truncated, so constants are truncated likewise, and strings that then compare equal may be
+less or greater.
 """
 
 from __future__ import annotations
@@ -45,15 +47,18 @@ from elanus.model.segment import RANGE_CHARACTERS_MAX, SegmentEntry
 _OPPOSITES: Final = {"==": "!=", "!=": "==", "<": ">=", ">=": "<", ">": "<=", "<=": ">"}
 _LOOSE: Final = {"<": "<=", ">": ">="}
 _TEXTS_MAX: Final = 4096
-"""Of a larger set of strings only the first and the last are looked at."""
+"""For a larger set of strings, only its minimum and maximum are checked."""
 FILTERS_KEPT_MAX: Final = 64
-"""So many filters, and what they rule out, a view remembers."""
+"""Number of filters whose pruning result a view caches."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Bounds:
-    """The ranges of one field in all segments. `has_value`, `has_null`: whether some row may have one, or none.
-    `is_unknown`: there is no range."""
+    """The min/max of one field in every segment.
+
+    `has_value` and `has_null` say whether a segment may contain a non-null or a null value. `is_unknown` marks segments
+    without statistics.
+    """
 
     lowest: npt.NDArray[Any]
     highest: npt.NDArray[Any]
@@ -62,7 +67,7 @@ class _Bounds:
     is_unknown: Mask
 
     def may(self, operator: str, value: Any) -> Mask:
-        """Whether some value between the bounds may stand in that relation to a constant."""
+        """Return the segments in which a value within the bounds may satisfy the comparison."""
         if isinstance(value, str):
             if operator == "!=" and len(value) >= RANGE_CHARACTERS_MAX:
                 return self.has_value
@@ -77,7 +82,7 @@ class _Bounds:
         return compare_values(self.lowest, "!=", value) | compare_values(self.highest, "!=", value)
 
     def may_be_in(self, values: ValueSet) -> Mask:
-        """Whether a member of the set lies between the bounds."""
+        """Return the segments whose bounds contain a member of the set."""
         if isinstance(values, BoolSet):
             return values.contains(self.lowest) | values.contains(self.highest)
         if isinstance(values, NumberSet):
@@ -92,24 +97,24 @@ class _Bounds:
         return np.asarray(first < pc.search_sorted(texts, highest, side="right").to_numpy())
 
     def may_begin_with(self, text: str) -> Mask:
-        """Whether a string between the bounds may begin so."""
+        """Return the segments in which a string within the bounds may have this prefix."""
         text = text[:RANGE_CHARACTERS_MAX]
         heads = np.array([lowest[: len(text)] for lowest in self.lowest], np.object_)
         return compare_values(heads, "<=", text) & compare_values(self.highest, ">=", text)
 
 
 class SegmentRanges:
-    """The ranges of all segments of a view; see the module's head."""
+    """The min/max statistics of all segments of a view."""
 
     def __init__(self, entries: Sequence[SegmentEntry]) -> None:
         self._entries = entries
         self._bounds: dict[int, _Bounds | None] = {}
         self._everywhere = np.ones(len(entries), np.bool_)
         self._needed: dict[str | None, Sequence[SegmentEntry]] = {}
-        """By the keys of filters, but for those without one."""
+        """Pruning results by filter cache key. Filters without a key are not cached."""
 
     def needed(self, filter_: Filter | None) -> Sequence[SegmentEntry]:
-        """The segments of which a row may pass."""
+        """Return the segments in which a row may match."""
         if filter_ is None or filter_.root is None:
             return self._entries
         known = self._needed.get(filter_.cache_key)
@@ -136,7 +141,7 @@ class SegmentRanges:
         return self._may_be(True, tree)
 
     def _may_be(self, truth: bool, leaf: Leaf) -> Mask:
-        """On which segments a leaf may be TRUE, or FALSE, for some row."""
+        """Return the segments in which the leaf may evaluate to `truth` for some row."""
         bounds = None if isinstance(leaf, ColumnCompare) else self._bounds_of(leaf.operand)
         if bounds is None:
             return self._everywhere
@@ -160,7 +165,7 @@ class SegmentRanges:
         return found & bounds.has_value | bounds.is_unknown
 
     def _bounds_of(self, operand: Operand) -> _Bounds | None:
-        """None where no segment has a range of what is compared."""
+        """Return the operand's bounds, or None if no segment has statistics for it."""
         if operand.kind is not OperandKind.FIELD:
             return None
         if operand.field_id not in self._bounds:
@@ -185,6 +190,8 @@ def _bounds(entries: Sequence[SegmentEntry], operand: Operand) -> _Bounds | None
 
 
 def _column(values: list[Any], operand: Operand) -> npt.NDArray[Any]:
-    """As the field's own values are compared. Strings are Python's, whose order is that of their bytes in UTF-8: of few
-    values these are compared sooner than Arrow's."""
+    """Return the bounds as an array that compares like the field's values.
+
+    Strings stay Python objects: they sort like their UTF-8 bytes, and a few of them compare faster than in Arrow.
+    """
     return np.array(values, np.object_ if operand.data_type.is_string else NUMPY_DTYPES[operand.data_type])

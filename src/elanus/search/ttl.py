@@ -1,7 +1,7 @@
-"""Rows that are gone because the time in one of their fields has come.
+"""Row-level TTL: hides rows whose expiry field lies in the past.
 
-Which rows of a sealed segment live changes only when the next time comes. So that is remembered with the mask, and most
-reads neither look at the field nor, while no row is gone, at a mask.
+The set of live rows of a sealed segment changes only at the next expiry time, which is cached with the mask. So most
+reads do not touch the field, and need no mask at all while no row has expired.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class _Living(NamedTuple):
-    """What holds from the time `since` on until `until`, in microseconds. `mask` None: no row is gone."""
+    """A mask of live rows, valid in [since, until) in microseconds. None means that no row has expired."""
 
     since: int
     until: int
@@ -28,14 +28,16 @@ class _Living(NamedTuple):
 
 
 class LivingRows:
-    """The rows of segments that are not gone yet; remembers those of sealed segments, bounded in bytes. Every operation
-    on what is known is one dictionary call, so that threads may share it."""
+    """Computes masks of unexpired rows and caches those of sealed segments, bounded in bytes.
+
+    Each access to the cache is a single dictionary operation, so threads may share it.
+    """
 
     def __init__(self) -> None:
         self._known: dict[tuple[int, int], _Living] = {}
 
     def of(self, reader: SegmentReader, expiry: Expiry) -> Mask | None:
-        """None when all rows live."""
+        """Return the mask of unexpired rows. None means all."""
         if not isinstance(reader, SealedSegment):
             return _living(reader.column(expiry.field_id), expiry.now_us).mask
         key = (reader.entry.segment_id, expiry.field_id)
@@ -48,13 +50,13 @@ class LivingRows:
         return known.mask
 
     def forget_segment(self, segment_id: int) -> None:
-        """Nobody asks for it any more."""
+        """Drop the masks of a released segment."""
         for key in list(self._known):
             if key[0] == segment_id:
                 self._known.pop(key, None)
 
     def _make_room(self) -> None:
-        """The oldest ones go first; what says that no row is gone takes none."""
+        """Evict the oldest masks down to the limit. Entries without a mask take no space."""
         masks = {key: one.mask.nbytes for key, one in list(self._known.items()) if one.mask is not None}
         excess = sum(masks.values()) - KEPT_BYTES_MAX
         for key, size_bytes in masks.items():

@@ -1,15 +1,16 @@
-"""Which sealed segments of a view a search has to open where rows were dealt out by their vectors.
+"""Segment pruning for searches of collections that are clustered by a vector field.
 
-A search opens the nearest segment of each query first. The k-th best hit found there, or among the growing rows, is a
-bound: the last hit of the whole search is no worse. Then it opens the segments whose balls (`index.balls`) might hold
-something as good, and leaves out the others, which is proven to change nothing.
+A search first probes each query's nearest segment. The k-th best hit there, or among the growing rows, is a bound: the
+last hit of the full search is no worse. The search then visits the segments whose bounding spheres
+(`index.clustering.bounding_spheres`) might hold a hit as good, and skips the others, which provably does not change the
+result.
 
-Where vectors lie close together nothing can be proven. Then the first look only takes time, so it is left out for a
-while, each time for longer, and all segments are opened at once.
+If the clusters overlap, nothing can be pruned and the probe only adds latency. It is then disabled with exponential
+backoff, and all segments are searched at once.
 
-Operators may have fewer opened without a proof: for each query the nearest ones, `segment_ratio` times the square root
-of their number. Such a search goes on to the others only if it has found fewer than k. Where the very best rows are
-asked for, as the pages of an iterator need them, only what is proven counts.
+Operators can enable approximate pruning: each query visits only its nearest `segment_ratio` * sqrt(n) of n segments,
+and goes on to the others only if it found fewer than k hits. Exact searches, which iterators need, use only provable
+pruning.
 """
 
 from __future__ import annotations
@@ -35,37 +36,42 @@ from elanus.search.grouping.reduce import merge_searched
 ByNode: TypeAlias = Mapping[int, tuple[int, ...]]
 
 PAUSE_MAX: Final = 64
-"""Searches that go without a first look, at most."""
+"""Maximum number of consecutive searches that skip the probe."""
 NUMBER_MAX: Final = 1e12
-"""Queries of larger numbers are not compared: their products leave float32."""
+"""Queries with larger components are not pruned, because their products would overflow float32."""
 PRODUCTS_MAX: Final = 8 << 20
-"""Numbers that are multiplied to compare queries with balls, at most: about two milliseconds. Many queries at once need
-nearly all segments anyway."""
+"""Limit on multiplications for comparing queries with spheres: about two milliseconds.
+
+A large batch of queries needs nearly all segments anyway.
+"""
 
 
 class _Trials:
-    """Whether first looks pay."""
+    """Exponential backoff of probes that prune nothing."""
 
     def __init__(self) -> None:
         self._pause = 0
         self._left = 0
 
     def begin(self) -> bool:
-        """Whether the next search should try."""
+        """Return whether the next search should probe."""
         self._left -= 1
         return self._left < 0
 
     def end(self, *, has_paid: bool) -> None:
-        """Note whether one has spared a segment."""
+        """Record whether a probe pruned any segment."""
         self._pause = 0 if has_paid else min(2 * self._pause + 1, PAUSE_MAX)
         self._left = self._pause
 
 
 @dataclass(frozen=True)
 class Look:
-    """How a search begins. `wanted`: its segments, by the node that is asked for them. `others`: those that it does not
-    open at once; `bounds` (others, q): the best score that each query may have there; `near`: which of them are opened
-    if they may help at all."""
+    """The two-phase plan of a search.
+
+    `wanted` has the search's segments by node. `others` are the segments deferred to the second phase. `bounds`, of
+    shape (others, queries), is the best score that each query can reach in them. `near` marks the deferred segments
+    that are searched if their bound does not rule them out.
+    """
 
     wanted: ByNode
     others: npt.NDArray[np.int64]
@@ -75,12 +81,12 @@ class Look:
 
     @property
     def first(self) -> ByNode:
-        """The segments to open at once."""
+        """The segments to search in the first phase."""
         others = set(self.others.tolist())
         return self._those(lambda segment_id: segment_id not in others)
 
     def left(self, parts: Sequence[Hits | Found], vector: VectorQuery) -> ByNode:
-        """The segments to open now that these hits were found."""
+        """Return the segments to search in the second phase, given the hits of the first."""
         found = [part for part in parts if isinstance(part, Hits)]
         hits = found[0] if len(found) == 1 else merge_searched(found, vector)
         larger_is_better = Metric(vector.metric).larger_is_better
@@ -100,7 +106,7 @@ class Look:
 
 @dataclass(frozen=True)
 class _Field:
-    """The segments of a view that are known by the balls of their vectors in one field."""
+    """The segments of a view that have bounding spheres for one field."""
 
     segment_ids: npt.NDArray[np.int64]
     balls: Balls
@@ -108,14 +114,14 @@ class _Field:
 
 
 class SegmentRegions:
-    """Where the vectors of a view's segments lie; see the module's head."""
+    """The bounding spheres of the vectors in a view's segments."""
 
     def __init__(self, entries: Sequence[SegmentEntry]) -> None:
         self._entries = [entry for entry in entries if entry.regions]
         self._fields: dict[int, _Field | None] = {}
 
     def look(self, vector: VectorQuery, wanted: ByNode, segment_ratio: float = 0.0) -> Look | None:
-        """How to begin a search of these segments; None where all are to be opened at once."""
+        """Plan a two-phase search of these segments. Return None to search all of them at once."""
         if not self._entries or not (vector.is_plain and Metric(vector.metric) in FLOAT_METRICS):
             return None
         if vector.field_id not in self._fields:

@@ -1,12 +1,12 @@
-"""Making sealed rows: a partition's rows out of growing segments (flush), or out of sealed ones (compaction).
+"""Builds the rows of a sealed segment: one partition from growing segments (flush) or sealed ones (compaction).
 
-Rows come out sorted by key, equal keys in the order of the parts. A row deleted at or before `purge_before`, or older
-than `expire_before`, or gone by `expiry`, is left out: no read that is still allowed can see it. All other deletes stay
-as marks.
+The output is sorted by key, with equal keys in input order. A row is dropped if it was deleted at or before
+`purge_before`, is older than `expire_before`, or has expired under `expiry`: no permitted read can see it. All other
+deletes are carried over in `deleted_at`.
 
-Vectors are nearly all of a segment. Where rows are in order already, these stay where they are until somebody writes
-them (`segment.stacked`). Else each row is copied once, from the part to its place, and the memory of a merge is that of
-what it makes. Texts that stand in files stay there as well (`segment.texts`).
+Vectors make up nearly all of a segment. If the rows are already in order, vectors are not copied until they are written
+(`stacked_vectors`). Otherwise each row is copied once, directly to its output position, so a merge needs only the
+memory of its output. TEXT values stay in their files (`formats.text_files`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from elanus.segment.stacked_vectors import Run, runs_of, stacked
 
 
 class _Part(NamedTuple):
-    """Some rows of a part: its whole columns, which of their rows, and the timestamps of these."""
+    """A selection from one input: its full columns, the selected rows, and the timestamps of those rows."""
 
     columns: Mapping[int, Column]
     rows: Rows
@@ -44,8 +44,10 @@ class _Part(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class OrderedRows:
-    """Rows of several parts in the order in which they are to stand, not copied yet. `rows` counts through all parts;
-    `timestamps` and `deleted_at` are those of the rows."""
+    """The output order of a merge, before any row is copied.
+
+    `rows` indexes the concatenation of `parts`. `timestamps` and `deleted_at` are parallel to `rows`.
+    """
 
     parts: Sequence[Mapping[int, Column]]
     rows: Rows
@@ -53,7 +55,7 @@ class OrderedRows:
     deleted_at: Timestamps
 
     def copied(self, places: Rows | None = None) -> SegmentData:
-        """Those at these places, ascending; all where none are named."""
+        """Materialize the rows at these ascending positions, or all rows."""
         chosen = slice(None) if places is None else places
         rows, marks = self.rows[chosen], self.deleted_at[chosen]
         runs = runs_of(rows)
@@ -62,17 +64,17 @@ class OrderedRows:
         return SegmentData(Batch(len(rows), columns), self.timestamps[chosen], marks if is_marked else None)
 
     def dealt_out(self, field_id: int, count: int) -> list[Rows]:
-        """Their places in at most `count` shares of equal size, each with neighbouring values of a scalar field."""
+        """Split the positions into at most `count` equal-sized ranges of a scalar field."""
         return dealt_out(take_across([part[field_id] for part in self.parts], self.rows).values, count)
 
     def cell_numbers(self, field_id: int, cells: Cells) -> Rows:
-        """In which cells those of a vector field lie."""
+        """Return the k-means cell of each row's vector."""
         columns = [Vectors(np.asarray(part[field_id].values)) for part in self.parts]
         return np.concatenate([cell_numbers(cells, column) for column in columns])[self.rows]
 
 
 def dealt_out(values: Values, count: int) -> list[Rows]:
-    """The places of these values in at most `count` shares of equal size, each with neighbouring values."""
+    """Split the positions of `values` into at most `count` equal-sized groups of adjacent values."""
     return [np.sort(places) for places in np.array_split(sort_order(values), count) if len(places)]
 
 
@@ -85,10 +87,11 @@ def _taken(columns: Sequence[Column], rows: Rows, runs: Sequence[Run] | None) ->
 def sealed_rows(
     parts: Sequence[GrowingReader], partition_id: int, schema: CollectionSchema, timestamp: int, purge_before: int
 ) -> SegmentData | None:
-    """The rows of one partition out of growing segments, with the deletes up to `timestamp`; None when none is left.
+    """Return one partition's rows from growing segments, with deletes up to `timestamp`, or None if no row remains.
 
-    Deletes that arrive while this runs are above it. They are left out, so that no mark lies above what the manifest
-    covers."""
+    Deletes that arrive concurrently have later timestamps. They are ignored, so that no `deleted_at` exceeds what the
+    manifest covers.
+    """
     chosen: list[_Part] = []
     for part in parts:
         segment, count = part.segment, part.row_count
@@ -110,7 +113,7 @@ def merged_rows(
     expire_before: int,
     expiry: Expiry | None = None,
 ) -> OrderedRows | None:
-    """The rows of sealed segments of one partition; None when none is left."""
+    """Merge the rows of sealed segments of one partition. Return None if no row remains."""
     whole = [
         _Part(
             {field.field_id: part.column(field.field_id) for field in schema.fields},

@@ -1,5 +1,4 @@
-"""Between which values those of each scalar field of a segment lie, and where the vectors of its clustering key: told
-once, when it is written."""
+"""Pruning statistics, computed when a segment is written: scalar min/max and the clustering key's vector region."""
 
 from __future__ import annotations
 
@@ -17,20 +16,23 @@ from elanus.model.types import DataType
 
 
 def has_range(data_type: DataType) -> bool:
-    """Whether values of that type have an order in which filters compare them."""
+    """Return whether filters compare values of this type by order."""
     return data_type.is_number or data_type in (DataType.BOOL, DataType.VARCHAR, DataType.TIMESTAMPTZ)
 
 
 def value_ranges(batch: Batch, schema: CollectionSchema) -> dict[int, ValueRange]:
-    """By field id. Left out is a field with a NaN, which lies between no two numbers."""
+    """Return min/max by field id. A field that contains NaN is omitted, because NaN is in no range."""
     fields = [field.field_id for field in schema.fields if has_range(field.data_type)]
     ranges = {field_id: _range_of(batch.columns[field_id]) for field_id in fields}
     return {field_id: found for field_id, found in ranges.items() if found is not None}
 
 
 def vector_regions(batch: Batch, schema: CollectionSchema) -> dict[int, Region]:
-    """By field id, of the clustering key alone. Others are not worth it: their vectors lie anywhere in each segment. A
-    field that joins a collection may be called its key and hold vectors that have no place."""
+    """Return the vector region of the clustering key, by field id.
+
+    Other vector fields are spread over all segments, so regions would not prune them. A clustering key that was added
+    to an existing collection may contain nulls, which belong to no region.
+    """
     fields = [field.field_id for field in schema.fields if field.is_clustering_key and field.data_type in DENSE_TYPES]
     return {field_id: _region_of(batch.columns[field_id]) for field_id in fields}
 

@@ -1,9 +1,9 @@
-"""Finding rows by primary key: sorted search, never a loop over rows.
+"""Primary key lookup by vectorized binary search.
 
-A sealed segment is sorted by key, so its key column is its own index. A growing segment keeps sorted runs that are
-merged when they are of similar size (the logarithmic method of Bentley and Saxe, 1980): an append of n keys costs
-O(log total) merges, a lookup O(log total) binary searches per run. Short runs are always merged: to sort so few keys
-costs less than to search one run more.
+A sealed segment is sorted by key, so its key column is its own index. A growing segment keeps sorted runs and merges
+runs of similar size (the logarithmic method of Bentley and Saxe, 1980): each key takes part in O(log n) merges, and a
+lookup does a binary search in each of O(log n) runs. Short runs are always merged, because sorting so few keys costs
+less than searching an extra run.
 """
 
 from __future__ import annotations
@@ -22,28 +22,27 @@ _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
 
 
 def concatenate_values(first: Values, second: Values) -> Values:
-    """Two value arrays of one kind, one after the other."""
+    """Concatenate two NumPy arrays or two Arrow arrays."""
     if isinstance(first, np.ndarray):
         return np.concatenate([first, second])
     return pa.concat_arrays([first, second])
 
 
 def take_values(values: Values, rows: Rows) -> Values:
-    """The values at these indexes."""
     return values[rows] if isinstance(values, np.ndarray) else values.take(pa.array(rows))
 
 
 def sort_order(keys: Values) -> Rows:
-    """Indexes that sort the keys ascending (strings by bytes), equal keys in their given order."""
+    """Return the stable ascending sort order of the keys. Strings compare by bytes."""
     if isinstance(keys, np.ndarray):
         return np.argsort(keys, kind="stable")
     if len(keys) > _SHORT_ROWS and pc.all(pc.less_equal(keys[:-1], keys[1:])).as_py():
-        return np.arange(len(keys))  # one look, where a sort compares each key many times
+        return np.arange(len(keys))  # already sorted: one pass is cheaper than a sort
     return np.asarray(pc.array_sort_indices(keys)).astype(np.int64)
 
 
 def has_duplicates(sorted_keys: Values) -> bool:
-    """Whether a sorted key column holds some key twice."""
+    """Return whether a sorted key column contains a key twice."""
     if len(sorted_keys) < 2:
         return False
     if isinstance(sorted_keys, np.ndarray):
@@ -52,7 +51,7 @@ def has_duplicates(sorted_keys: Values) -> bool:
 
 
 def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
-    """All pairs (index in `probes`, index in `sorted_keys`) with equal keys, as two int64 arrays."""
+    """Return all pairs (index in `probes`, index in `sorted_keys`) with equal keys, as two int64 arrays."""
     if isinstance(sorted_keys, np.ndarray) and len(sorted_keys) and len(probes) > _SHORT_ROWS:
         inside = np.flatnonzero((probes >= sorted_keys[0]) & (probes <= sorted_keys[-1]))
         if 2 * len(inside) < len(probes):
@@ -78,7 +77,7 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
 
 
 class KeyRuns:
-    """Key lookup over rows that are appended; see the module's head."""
+    """Primary key index of a growing segment, stored as sorted runs."""
 
     def __init__(self) -> None:
         self._runs: list[tuple[Values, Rows]] = []
@@ -96,8 +95,8 @@ class KeyRuns:
             self._runs[-2:] = [(take_values(merged, order), np.concatenate([old_rows, new_rows])[order])]
 
     def find(self, probes: Values) -> tuple[Rows, Rows]:
-        """All pairs (index in `probes`, row) with equal keys."""
-        runs = tuple(self._runs)  # a thread may ask while rows are added
+        """Return all pairs (index in `probes`, row) with equal keys."""
+        runs = tuple(self._runs)  # another thread may add rows concurrently
         pairs = [(found[0], rows[found[1]]) for keys, rows in runs for found in [find_rows(keys, probes)]]
         if len(pairs) < 2:
             return pairs[0] if pairs else _NOTHING

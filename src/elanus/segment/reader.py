@@ -1,4 +1,4 @@
-"""What search sees of a segment, growing or sealed: an immutable snapshot with columns, keys and a visibility rule."""
+"""The interface through which search reads a growing or sealed segment: columns, keys and MVCC visibility."""
 
 from __future__ import annotations
 
@@ -23,8 +23,12 @@ from elanus.segment.deletes import Timestamps
 
 @dataclass(frozen=True, slots=True)
 class Visibility:
-    """Which rows a read may see: at `timestamp`, of `partition_ids` (None: all), less `dropped_partitions`,
-    no row with a timestamp below `expire_before`, and none that is gone by `expiry`, which `search.expiry` knows."""
+    """The rows that a read may see.
+
+    These are the rows as of `timestamp` in `partition_ids` (None: all) except `dropped_partitions`. Rows with a
+    timestamp below `expire_before` are excluded, and so are rows that have expired under `expiry`, which `search.ttl`
+    applies.
+    """
 
     timestamp: int
     partition_ids: tuple[int, ...] | None = None
@@ -34,7 +38,7 @@ class Visibility:
 
 
 class SegmentReader(Protocol):
-    """A segment at one moment. Row numbers are stable for the reader's life."""
+    """An immutable view of a segment. Row numbers are stable for the reader's lifetime."""
 
     @property
     def row_count(self) -> int: ...
@@ -55,34 +59,34 @@ class SegmentReader(Protocol):
         ...
 
     def column(self, field_id: int) -> Column:
-        """A column of all rows."""
+        """Return the column of all rows."""
         ...
 
     def value_bytes(self, field_id: int) -> float:
-        """About what one value of the field takes in memory."""
+        """Return the approximate size in memory of one value of the field."""
         ...
 
     def vectors(self, field_id: int) -> Vectors | ScoredVectors:
-        """A vector column as searches take it."""
+        """Return a vector column in searchable form."""
         ...
 
     def index(self, field_id: int) -> VectorIndex | None:
-        """The built index of a vector field."""
+        """Return the index of a vector field, if it has one."""
         ...
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
-        """All pairs (index in `keys`, row) with equal keys, whether visible or not."""
+        """Return all pairs (index in `keys`, row) with equal keys, whether visible or not."""
         ...
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
-        """Which of all rows, or of `rows`, this read may see; None when all."""
+        """Return the visibility mask of all rows, or of `rows`. None means that all are visible."""
         ...
 
 
 def visible_rows(
     timestamps: Timestamps, deleted_at: Timestamps | None, visibility: Visibility, timestamp_max: int
 ) -> Mask | None:
-    """The rule of `segment.deletes` and of time to live over whole columns; None when every row is visible."""
+    """Apply the MVCC rule of `segment.deletes` and the TTL to whole columns. Return None if all rows are visible."""
     mask: Mask | None = None
     if timestamp_max > visibility.timestamp:
         mask = timestamps <= np.uint64(visibility.timestamp)
@@ -98,7 +102,7 @@ def visible_rows(
 def filled_in(
     schema: CollectionSchema, field: FieldSchema, row_count: int, column_of: Callable[[int], Column | None]
 ) -> Column:
-    """What rows written before the field existed hold, of which `column_of` gives what they were written with."""
+    """Return the column for rows written before the field existed. `column_of` returns their stored columns."""
     like = counting_part(schema, field)
     if like is None:
         return missing_column(field, row_count)
@@ -106,7 +110,7 @@ def filled_in(
 
 
 def missing_column(field: FieldSchema, row_count: int) -> Column:
-    """The same of all but further parts of structs: its default, else null."""
+    """Return a column of the field's default, or of nulls. For added struct sub-fields, use `filled_in`."""
     valid = None if field.default is not None else np.zeros(row_count, np.bool_)
     if field.data_type in NUMPY_DTYPES:
         dtype = np.dtype(NUMPY_DTYPES[field.data_type])

@@ -1,8 +1,8 @@
-"""Segments of another time or store become those of a new collection: restoring.
+"""Restores segments from a backup or another store into a new collection.
 
-Files are taken over as they are, indexes too, under names of their new place. Only the marks of what is deleted may
-change, so that the segment shows what a read at the chosen timestamp would have seen in it: deletes that stand in files
-of their own are folded in, later ones are taken back, and rows that were written later are hidden for ever.
+Data and index files are copied unchanged under new keys. Only `$deleted_at` may change, so that the segment shows what
+a read at the restore timestamp would have seen: delete files are applied, later deletes are undone, and rows written
+later are hidden permanently.
 """
 
 from __future__ import annotations
@@ -26,36 +26,39 @@ from elanus.segment.formats.storage import SegmentPlace
 from elanus.segment.pk_index import find_rows
 
 HIDDEN: Final = 1
-"""Deleted before any row was written."""
+"""A `deleted_at` that hides a row from every read."""
 
 
 class Carrier(Protocol):
-    """Brings files from where they are to the store in which they are to be."""
+    """Copies files from the source of a restore to the destination store."""
 
     async def read(self, file: FileRef) -> bytes | memoryview:
-        """Its bytes, verified. CorruptedError; ObjectNotFoundError."""
+        """Return the file's verified bytes. Raises CorruptedError or ObjectNotFoundError."""
         ...
 
     async def write(self, key: str, data: Content) -> FileRef:
-        """Store new bytes."""
+        """Store a new file."""
         ...
 
     async def copy(self, file: FileRef, key: str) -> FileRef:
-        """Store the same bytes under another name, verified on the way."""
+        """Copy a file to another key, verifying its checksum."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class SourceShard:
-    """What has to be known of the shard that a segment comes from: the field of its keys, the timestamp that counts,
-    and the deletes that stand in files, each with the position through which its file goes."""
+    """The shard that a restored segment comes from.
+
+    It has the primary key's field id, the restore timestamp, and the content of each delete file with the log position
+    that the file covers.
+    """
 
     primary_id: int
     timestamp: int
     deletes: Sequence[tuple[Position, Deletes]] = ()
 
     def marks(self, scalars: ScalarFile, entry: SegmentEntry) -> Timestamps:
-        """When each row of the segment was deleted, for whoever reads at the timestamp."""
+        """Return each row's `deleted_at` as of the restore timestamp."""
         timestamps, folded = scalars.timestamps(), scalars.deleted_at()
         marks = never(scalars.row_count) if folded is None else folded
         for through, deletes in self.deletes:
@@ -75,8 +78,10 @@ async def adopted(
     place: SegmentPlace,
     index_ids: Mapping[int, int],
 ) -> SegmentEntry | None:
-    """The segment at its new place; None when it shows no row. `index_ids`: new ids of the indexes that come along, by
-    the old ones."""
+    """Copy a segment to `place` and return its new entry, or None if it has no visible row.
+
+    `index_ids` maps the old ids of the indexes to copy to their new ids.
+    """
     data = await carrier.read(entry.scalars)
     marks, changed = await runtime.compute.run_io(_marked, data, entry, origin)
     if (marks != TIMESTAMP_MAX).all():
@@ -108,7 +113,7 @@ async def adopted(
 
 
 def _marked(data: bytes | memoryview, entry: SegmentEntry, origin: SourceShard) -> tuple[Timestamps, memoryview | None]:
-    """The marks of the rows, and the file with them, unless it says the same already."""
+    """Return the new `deleted_at` and the rewritten scalar file, or None for the file if it is unchanged."""
     scalars = ScalarFile(data, entry.scalars.key)
     marks, before = origin.marks(scalars, entry), scalars.deleted_at()
     if np.array_equal(marks, never(len(marks)) if before is None else before):

@@ -1,10 +1,10 @@
-"""Sealed segments: rows of one partition in files, sorted by key, with the deletes applied since.
+"""Sealed segments: the rows of one partition in files, sorted by key, plus the deletes applied since.
 
-Data never changes; two things beside it do. `deleted_at` is lowered in place (see `segment.deletes` for why that is
-safe), and `deletes_through` follows: every delete of the shard up to it has been applied. The set of built indexes is
-replaced in one assignment when one is added; a field that lacks its index may have an interim one.
+The data is immutable; only deletes and indexes change. `deleted_at` is lowered in place (`segment.deletes` explains why
+that is safe), and `deletes_through` is the position up to which every delete of the shard has been applied. The set of
+indexes is replaced in one assignment when an index is added. A field without its index may have an interim index.
 
-Keys and deletes are in memory for good. All else is in files, which a query node may send away (`segment.file_cache`).
+Keys and deletes are always in memory. Everything else is in files, which a query node may evict (`cache.file_cache`).
 """
 
 from __future__ import annotations
@@ -48,9 +48,11 @@ class BuiltScalar(NamedTuple):
 
 
 class SealedSegment:
-    """A loaded segment; also its own `Reader`. Where files may leave, whoever asks does so within `file_cache.read`,
-    and `far_rows` has the vectors, by field, that can be read a few at a time; `texts` what TEXT fields have places
-    in."""
+    """A loaded segment, which is also its own `SegmentReader`.
+
+    If its files can be evicted, callers must read it inside `ShelvedFiles.read`. `far_rows` has the range readers of
+    vector fields, and `texts` the source files of TEXT fields, both by field id.
+    """
 
     def __init__(
         self,
@@ -81,13 +83,14 @@ class SealedSegment:
         self._texts = texts
         keys = opened.column(schema.primary.field_id)
         self._kept = {schema.primary.field_id: keys}
-        """Columns that are no part of a file which may leave: of the key, of fields that the segment was written
-        without, and what stands for vectors."""
+        """Columns that do not depend on an evictable file: the key, fields added after the segment was written, and the
+        lazy vector columns.
+        """
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
         self._keys = keys.values
         self._stored: dict[int, bool] = {}
         self._dropped: dict[int, FieldSchema] = {}
-        """Fields that were dropped since, for reads under way."""
+        """Dropped fields, retained for reads in flight."""
         self._value_bytes: dict[int, float] = {}
         self._deleted_at = opened.deleted_at()
         if self._deleted_at is not None:
@@ -118,12 +121,12 @@ class SealedSegment:
 
     @property
     def decoded_bytes(self) -> int:
-        """See `segment.decoded`."""
+        """Size of the decoded columns and JSON paths; see `cache.column_cache`."""
         scalars = self._scalars.value
         return self.shreds.nbytes + (0 if scalars is None else scalars.decoded_bytes)
 
     def forget_decoded(self) -> None:
-        """See `segment.decoded`. Keys stay."""
+        """Drop the decoded columns and JSON paths, except for the keys."""
         self.shreds = ShredCache()
         if self._scalars.value is not None:
             self._scalars.value.forget()
@@ -144,7 +147,7 @@ class SealedSegment:
         return self._kept.setdefault(field_id, column)
 
     def value_bytes(self, field_id: int) -> float:
-        """Kept, as each search asks, and Arrow looks through the whole column to tell its size."""
+        """Return the mean value size, cached because every search needs it and Arrow's `nbytes` is slow."""
         known = self._value_bytes.get(field_id)
         if known is None:
             known = self._value_bytes[field_id] = self.column(field_id).nbytes / max(self.row_count, 1)
@@ -152,18 +155,18 @@ class SealedSegment:
 
     def _field(self, field_id: int) -> FieldSchema:
         field = self.schema.field_by_id(field_id) or self._dropped.get(field_id)
-        check(field is not None, f"segment {self.entry.segment_id}: no field {field_id}")
+        check(field is not None, f"segment {self.entry.segment_id} has no field {field_id}")
         assert field is not None
         return field
 
     def _is_stored(self, field_id: int) -> bool:
-        """Whether the segment was written with this scalar field."""
+        """Return whether the segment was written with this scalar field."""
         if field_id not in self._stored:
             self._stored[field_id] = self._scalars.get().has(field_id)
         return self._stored[field_id]
 
     def extend_schema(self, schema: CollectionSchema) -> None:
-        """Go over to a newer schema; rows read the default or null in its further fields."""
+        """Switch to a newer schema. Rows read the default or null in added fields."""
         if schema.version > self.schema.version:
             left = {field.field_id for field in schema.fields}
             self._dropped |= {one.field_id: one for one in self.schema.fields if one.field_id not in left}
@@ -188,11 +191,11 @@ class SealedSegment:
         return built.get()
 
     def can_do_without(self, field_id: int) -> bool:
-        """Whether the field is searched by codes and a few rows while the file of its index is away."""
+        """Return whether the interim index and range reads can serve the field while its index is not resident."""
         return field_id in self._far_rows and self.interim.has(field_id)
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """The cheapest answer of a scalar index; see `expr.indexed.IndexedSource`."""
+        """Return the cheapest scalar index lookup for the leaf; see `index_lookup.IndexedSource`."""
         if isinstance(leaf, ColumnCompare):
             return None
         field_id = leaf.operand.field_id
@@ -201,7 +204,7 @@ class SealedSegment:
         return min(found, key=lambda lookup: lookup.cost, default=None)
 
     def apply_deletes(self, deletes: Deletes, through: Position) -> None:
-        """Apply a run of deletes that follows directly on `deletes_through`."""
+        """Apply a batch of deletes that directly follows `deletes_through`."""
         found = find_rows(self.keys, deletes.keys.values) if len(deletes) else None
         if found is not None and len(found[1]):
             deleted_at = never(self.row_count) if self._deleted_at is None else self._deleted_at
@@ -220,13 +223,13 @@ class SealedSegment:
             and self.entry.timestamp_max <= visibility.timestamp
             and not visibility.expire_before
         ):
-            return None  # without reading the timestamps
+            return None  # avoids reading the timestamps
         chosen = slice(None) if rows is None else rows
         deleted_at = None if self._deleted_at is None else self._deleted_at[chosen]
         return visible_rows(self.timestamps[chosen], deleted_at, visibility, self.entry.timestamp_max)
 
     def covers(self, visibility: Visibility) -> bool:
-        """Whether the read asks for this segment's partition at all."""
+        """Return whether the read includes this segment's partition."""
         partition_id = self.entry.partition_id
         chosen = visibility.partition_ids is None or partition_id in visibility.partition_ids
         return chosen and partition_id not in visibility.dropped_partitions

@@ -1,7 +1,7 @@
-"""Rows of several parts that are in order where they lie: nothing of them has to be copied but small columns.
+"""Zero-copy concatenation of dense vectors, for merges whose input rows are already in order.
 
-Dense vectors are nearly all of a segment. They stay in the arrays in which they came, be it memory or a mapped file,
-until somebody writes them.
+Dense vectors make up nearly all of a segment. They stay in their source arrays, in memory or memory-mapped, until they
+are written. Only the small columns are copied.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ import numpy.typing as npt
 from elanus.model.columns import Column, Rows, concatenate, take_across
 
 RUN_ROWS_MIN: Final = 1024
-"""On average. Rows in shorter runs are copied one by one."""
+"""Minimum average run length. With shorter runs, the rows are copied individually."""
 
 
 class Run(NamedTuple):
-    """Rows [start, stop), counted through all parts."""
+    """Rows [start, stop) of the concatenated inputs."""
 
     start: int
     stop: int
 
 
 def runs_of(rows: Rows) -> list[Run] | None:
-    """Rows as runs in which they follow one another; None where the runs are too short."""
+    """Return `rows` as runs of consecutive rows, or None if the runs are too short."""
     breaks = np.flatnonzero(np.diff(rows) != 1) + 1
     if not len(rows) or (len(breaks) and (len(breaks) + 1) * RUN_ROWS_MIN > len(rows)):
         return None
@@ -36,7 +36,7 @@ def runs_of(rows: Rows) -> list[Run] | None:
 
 
 def stacked(columns: Sequence[Column], runs: Sequence[Run]) -> Column:
-    """The rows of these runs, one run after another, of the columns as if they stood one after another."""
+    """Return the rows of these runs, in order, from the concatenation of `columns`."""
     ends = np.cumsum([len(column) for column in columns]).tolist()
     slices: list[Column] = []
     for place, stop in runs:
@@ -52,13 +52,12 @@ def stacked(columns: Sequence[Column], runs: Sequence[Run]) -> Column:
 
 
 class StackedVectors(Column):
-    """Dense vectors, none of them null, that lie in several arrays. `values` joins them, for whoever has to have one
-    array."""
+    """Non-null dense vectors held in several arrays. `values` concatenates them on demand."""
 
     parts: Sequence[npt.NDArray[Any]]
 
     def __init__(self, parts: Sequence[npt.NDArray[Any]]) -> None:
-        object.__setattr__(self, "parts", parts)  # a column is frozen
+        object.__setattr__(self, "parts", parts)  # Column is frozen
         object.__setattr__(self, "valid", None)
 
     def __len__(self) -> int:
@@ -66,18 +65,16 @@ class StackedVectors(Column):
 
     @property
     def values(self) -> npt.NDArray[Any]:
-        """All of them, copied."""
+        """A copy of all vectors in one array."""
         return np.concatenate(self.parts)
 
     @property
     def nbytes(self) -> int:
-        """Size in memory."""
         return sum(part.nbytes for part in self.parts)
 
     def take(self, rows: Rows) -> Column:
-        """The rows at these indexes, in this order."""
         return take_across([Column(part) for part in self.parts], rows)
 
     def slice(self, start: int, stop: int) -> Column:
-        """Rows [start, stop), without a copy."""
+        """Return rows [start, stop) without copying."""
         return stacked([Column(part) for part in self.parts], [Run(start, min(stop, len(self)))])

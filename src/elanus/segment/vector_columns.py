@@ -1,4 +1,4 @@
-"""Vector columns in the form that searches take."""
+"""Converts vector columns and queries to the form that searches use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from elanus.model.types import DataType
 
 
 def searchable(values: Values, field: FieldSchema) -> Vectors | ScoredVectors:
-    """A whole column; nothing is copied, and what is computed at first need is kept in it."""
+    """Wrap a column for search without copying. The wrapper caches values that it derives on first use."""
     data_type = field.data_type
     if data_type is DataType.ARRAY_OF_VECTOR:
         return MultiVectors(values, field.dimension, field.element_nullable)
@@ -27,5 +27,5 @@ def searchable(values: Values, field: FieldSchema) -> Vectors | ScoredVectors:
 
 
 def query_array(queries: np.ndarray, data_type: DataType) -> np.ndarray:
-    """Queries in a field's storage dtype as its search takes them."""
+    """Convert queries from the field's storage dtype to the dtype that its search uses."""
     return as_float32(queries) if data_type in DENSE_TYPES else queries

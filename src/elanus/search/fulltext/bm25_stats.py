@@ -1,11 +1,12 @@
-"""Searches of texts, before they can be scored: what their terms are worth.
+"""Collection-wide BM25 statistics, which a full-text search needs before it can score.
 
-That depends on all texts of the collection, whatever the search's filter and partitions. So everywhere where some of
-them are it is first asked how many texts there are and how many hold each term, and then searched at the very moment of
-that answer, with the weights that follow from all answers. Scores are the same on one shard as on many, and right after
-every write.
+Term weights depend on all documents of the collection, regardless of the search's filter and partitions. So a search
+has two phases. First, every shard reports its document count and each term's document frequency. Then each shard is
+searched at the read timestamp of its report, with weights computed from all reports. Scores therefore do not depend on
+the number of shards, and are exact after every write.
 
-Whoever is asked and has all texts does both in one call: `ShardRead.corpus` says that the queries are still counts.
+A node that has the whole corpus does both phases in one call: `ShardRead.corpus` signals that the queries still hold
+term counts.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from elanus.model.types import ConsistencyLevel, Metric
 from elanus.segment.reader import SegmentReader
 
 COUNTING_US: Final = 15.0
-"""What a segment costs whose statistics are at hand."""
+"""Cost per segment whose statistics are already available."""
 
 
 def counted_at_once(
     readers: Sequence[SegmentReader], asked: TermQuestion, masks: Sequence[RowMask | None]
 ) -> Sequence[TermStatistics] | None:
-    """Of the rows of each segment that its mask keeps; None where that is too much for the event loop."""
+    """Return each segment's statistics over its masked rows, or None if that is too slow for the event loop."""
     columns = [(one.index(asked.field_id), _texts_of(one, asked.field_id)) for one in readers]
     costs = (COUNTING_US + statistics_cost_us(*one, mask) for one, mask in zip(columns, masks, strict=True))
     if sum(costs) > INLINE_US_MAX:
@@ -46,7 +47,7 @@ def counted_at_once(
 async def counted_terms(
     compute: Compute, reader: SegmentReader, asked: TermQuestion, mask: RowMask | None
 ) -> TermStatistics:
-    """Of the rows of one segment that the mask keeps."""
+    """Return one segment's statistics over its masked rows."""
     texts, index = _texts_of(reader, asked.field_id), reader.index(asked.field_id)
     cost_us = statistics_cost_us(index, texts, mask)
     return await run_weighed(compute, cost_us, term_statistics, index, texts, asked.terms, mask)
@@ -60,7 +61,7 @@ def _texts_of(reader: SegmentReader, field_id: int) -> SparseVectors:
 
 
 def summed(parts: Sequence[TermStatistics], asked: TermQuestion) -> TermStatistics:
-    """Of all parts together."""
+    """Sum the statistics of several segments or shards."""
     if len(parts) == 1:
         return parts[0]
     return TermStatistics(
@@ -71,18 +72,18 @@ def summed(parts: Sequence[TermStatistics], asked: TermQuestion) -> TermStatisti
 
 
 def merged_terms(parts: Sequence[Found], asked: TermQuestion) -> Found:
-    """Several answers to the question as one; at least one."""
+    """Merge one or more statistics results."""
     newest = max(parts, key=lambda part: part.read_timestamp)
     return msgspec.structs.replace(newest, terms=summed([part.terms for part in parts if part.terms], asked))
 
 
 def is_of_texts(read: ShardRead) -> bool:
-    """Whether the search's queries are counts of terms."""
+    """Return whether this is a BM25 search, whose queries are term counts."""
     return read.vector is not None and read.vector.metric == Metric.BM25
 
 
 def question_of(read: ShardRead, corpus: Corpus) -> ShardRead:
-    """What is asked about the terms of the search."""
+    """Return the read that collects the statistics of the search's terms."""
     assert read.vector is not None
     return msgspec.structs.replace(
         read,
@@ -99,7 +100,7 @@ def question_of(read: ShardRead, corpus: Corpus) -> ShardRead:
 
 
 def weighed(read: ShardRead, question: ShardRead, answers: Sequence[Found]) -> ShardRead:
-    """The search with what its terms are worth in place of their counts."""
+    """Return the search with IDF weights in place of its term counts."""
     assert read.vector is not None
     assert question.terms is not None
     asked, queries = question.terms, read.vector.queries.copy()
@@ -108,7 +109,7 @@ def weighed(read: ShardRead, question: ShardRead, answers: Sequence[Found]) -> S
     counts = np.ascontiguousarray(pairs[:, 1]).view(np.float32)
     holders = whole.holder_counts
     if len(queries) > 1:
-        # What pads a query has count 0, and so is worth nothing whatever it finds here.
+        # Padding has count 0, so its weight is 0 whichever frequency it picks up here.
         holders = holders.take(np.searchsorted(asked.terms, pairs[:, 0]), mode="clip")
     pairs[:, 1] = term_weights(counts, holders, whole.row_count).view(np.uint32)
     mean_length = whole.token_count / whole.row_count if whole.token_count else 1.0
@@ -119,20 +120,20 @@ def weighed(read: ShardRead, question: ShardRead, answers: Sequence[Found]) -> S
 
 
 async def weighed_alone(read: ShardRead, ask: Callable[[ShardRead], Awaitable[Found]]) -> ShardRead:
-    """The same by whoever has the whole corpus; `ask` answers the question."""
+    """Like `weighed`, on a node that has the whole corpus. `ask` runs the statistics read."""
     assert read.corpus is not None
     question = question_of(read, read.corpus)
     return weighed(read, question, [await ask(question)])
 
 
 def _terms_of(vector: VectorQuery) -> Dimensions:
-    """All different terms of the queries, ascending, as they already are in each of them."""
+    """Return the distinct terms of all queries in ascending order. Each query is already sorted."""
     terms = vector.queries.reshape(-1, 2)[:, 0]
     return np.array(terms) if len(vector.queries) == 1 else distinct(terms[terms != PADDING])
 
 
 def at_moment(read: ShardRead, timestamp: int) -> ShardRead:
-    """The read at that moment, of which it is known that nothing is missing."""
+    """Return the read pinned to `timestamp`, up to which the shard is known to be complete."""
     return msgspec.structs.replace(
         read, level=ConsistencyLevel.CUSTOMIZED, guarantee_timestamp=timestamp, at_timestamp=timestamp
     )

@@ -1,9 +1,9 @@
-"""A light search of one query over the postings of several segments, as one search.
+"""Fast path for one cheap sparse or BM25 query over the postings of several segments.
 
-What follows from the query and its parameters alone is worked out once, and no segment looks for rows that are worse
-than the k best of another. So a further segment costs little more than its kernel. It finds what `execute` finds
-segment by segment, which serves all other searches: those for more than the best rows, and those that take long, as
-threads can share them.
+Everything that depends only on the query and its parameters is computed once, and each segment skips rows that score
+below the top k of an earlier one. An extra segment therefore costs little more than its kernel call. The results equal
+those of the per-segment path in `execute`. That path serves all other searches: those that need more than a plain top
+k, and expensive ones, which it can spread over threads.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from elanus.search.merging.reduce import merge_hits
 from elanus.segment.reader import SegmentReader
 
 SEGMENT_US: Final = 40.0
-"""What a segment costs beside its lists and its hits."""
+"""Fixed cost per segment, excluding its posting lists and hits."""
 
 
 class SegmentPostings(NamedTuple):
-    """Those of one segment, with the rows that may be found (None: all)."""
+    """The postings of one segment, with the mask of eligible rows (None: all)."""
 
     reader: SegmentReader
     postings: PostingsIndex
@@ -35,7 +35,7 @@ class SegmentPostings(NamedTuple):
 
 
 def postings_of(readers: Sequence[SegmentReader], vector: VectorQuery) -> list[PostingsIndex] | None:
-    """Those of each segment; None where the search is not for this way."""
+    """Return each segment's postings index, or None if the fast path does not apply."""
     if len(vector.queries) != 1 or vector.queries.dtype != np.uint32 or not vector.is_plain:
         return None
     found: list[PostingsIndex] = []
@@ -48,8 +48,11 @@ def postings_of(readers: Sequence[SegmentReader], vector: VectorQuery) -> list[P
 
 
 def search_postings(segments: Sequence[SegmentPostings], read: ShardRead, params: SearchParams) -> Hits | None:
-    """The best hits of all segments, each key once; None where there is nothing to search, or too much for the event
-    loop. `params`: those of the index and the range."""
+    """Return the top hits of all segments, with each key at most once.
+
+    Return None if there is nothing to search or the search is too slow for the event loop. `params` are the index and
+    range parameters.
+    """
     vector = read.vector
     assert vector is not None
     terms, field_ids = query_terms(vector.queries[0]), read.output_field_ids
@@ -79,5 +82,5 @@ def search_postings(segments: Sequence[SegmentPostings], read: ShardRead, params
 
 
 def _below(scores: Floats) -> float:
-    """The next number below the worst score: who is as good may have a smaller key."""
+    """Return the float just below the worst score, because a row that ties with it may have a smaller key."""
     return float(np.nextafter(scores.min(), np.float32(-np.inf)))

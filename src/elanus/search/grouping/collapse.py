@@ -1,4 +1,4 @@
-"""Hits of elements turned into hits of rows: what the found elements of a row come to together."""
+"""Collapses element-level hits into row-level hits by aggregating the scores of each row's elements."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from elanus.search.merging.reduce import key_ranks, position_in_run, queries_of,
 
 
 class Collapse(NamedTuple):
-    """A row's score is the best (`max`), the sum or the mean (`avg`) of those of its best `top` elements (0: all)."""
+    """How to score a row: the `max`, `sum` or `avg` of its best `top` elements (0: all)."""
 
     strategy: str = MAX
     top: int = 0
@@ -23,7 +23,7 @@ BEST: Final = Collapse()
 
 
 def collapsed(hits: Hits, how: Collapse, *, larger_is_better: bool) -> Hits:
-    """Each row once for each query, best first, with the values of its best element. Other hits are unchanged."""
+    """Return each row once per query, best first, with its best element's values. Row-level hits are unchanged."""
     if hits.elements is None or not len(hits.scores):
         return msgspec.structs.replace(hits, elements=None)
     queries, ranks = queries_of([hits], len(hits.counts)), key_ranks(hits.keys.values)

@@ -1,7 +1,7 @@
-"""What a grouped search groups by: values of a field, of several fields, or of a JSON path as values of one type.
+"""Group keys of a grouped search: a field, several fields, or a JSON path cast to one type.
 
-A search that has to know the groups of all rows of a segment takes long the first time, as all values are compared.
-Nothing changes in a sealed segment, so it keeps them.
+Computing the groups of all rows of a segment is slow, because it compares all values. Sealed segments are immutable, so
+they cache the result.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from elanus.segment.reader import SegmentReader
 from elanus.segment.sealed import SealedSegment
 
 KNOWN_ROW_US: Final = 0.003
-"""A row's share of what is asked about groups that are known."""
+"""Cost per row of selecting by cached groups."""
 
 
 def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Column:
-    """The value of each of these rows; null where there is none of the wanted type."""
+    """Return the group key of each row; null if the row has no value of the requested type."""
     if grouping.further_field_ids:
         field_ids = (grouping.field_id, *grouping.further_field_ids)
         return Column(joined_values([reader.column(field_id).take(rows) for field_id in field_ids]))
@@ -53,7 +53,7 @@ def group_values(reader: SegmentReader, grouping: Grouping, rows: Rows) -> Colum
 
 
 def joined_values(columns: Sequence[Column]) -> pa.Array:
-    """The values of each row as one string of bytes; two are equal iff all values are."""
+    """Encode each row's values as one byte string, such that two strings are equal iff all values are."""
     count = len(columns[0])
     parts: list[pa.Array] = []
     for column in columns:
@@ -64,13 +64,13 @@ def joined_values(columns: Sequence[Column]) -> pa.Array:
             texts = column.values.cast(pa.large_binary())
             if column.valid is not None:
                 texts = pc.if_else(pa.array(column.valid), texts, pa.scalar(b"", pa.large_binary()))
-            # The length tells where the text ends.
+            # The length prefix delimits the string.
             parts += [_fixed(has_value), _fixed(np.asarray(pc.binary_length(texts)).astype(np.int64)), texts]
     return pc.binary_join_element_wise(*parts, pa.scalar(b"", pa.large_binary()))
 
 
 def _fixed(numbers: npt.NDArray[np.int64]) -> pa.Array:
-    """The eight bytes of each number."""
+    """Return each integer as an 8-byte binary value."""
     offsets = np.arange(len(numbers) + 1) * numbers.itemsize
     buffers = [None, pa.py_buffer(offsets), pa.py_buffer(np.ascontiguousarray(numbers))]
     return pa.Array.from_buffers(pa.large_binary(), len(numbers), buffers)
@@ -82,7 +82,7 @@ def _numbers(integers: npt.NDArray[np.int64], valid: npt.NDArray[np.bool_], data
 
 
 def _texts(found: json_shredding.Shred) -> Column:
-    """Any scalar as text: strings as they are, numbers and truth values as JSON writes them."""
+    """Convert JSON scalars to strings: strings unchanged, numbers and booleans in JSON notation."""
     kinds = found.kinds
     truths = pa.array(["false", "true"], pa.large_string())
     texts = pc.if_else(pa.array(kinds == json_shredding.STRING), found.strings, pa.scalar("", pa.large_string()))
@@ -98,26 +98,25 @@ def _texts(found: json_shredding.Shred) -> Column:
     return Column(texts, (kinds != json_shredding.MISSING) & (kinds < json_shredding.LIST))
 
 
-# --- of all rows ----------------------------------------------------------------------------------------------------
+# --- groups of a whole segment --------------------------------------------------------------------------------------
 class RowGroups(NamedTuple):
-    """The groups of all rows of a segment, by number: the one of each row, and a row of each."""
+    """The groups of a segment: each row's group number (`codes`) and one row of each group (`examples`)."""
 
     codes: Codes
     examples: Rows
 
     @property
     def nbytes(self) -> int:
-        """Size in memory."""
         return self.codes.nbytes + self.examples.nbytes
 
 
 def known_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups | None:
-    """Those that an earlier search of this sealed segment had to know."""
+    """Return the groups cached by an earlier search of this sealed segment, if any."""
     return reader.shreds.get(_key(grouping), RowGroups) if isinstance(reader, SealedSegment) else None
 
 
 def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
-    """The groups of all rows. A value of another type is an error only where it is found, so it is null here."""
+    """Return the groups of all rows. A value of the wrong type is null here; it is an error only in a hit."""
     known = known_groups(reader, grouping)
     if known is not None:
         return known
@@ -131,12 +130,12 @@ def row_groups(reader: SegmentReader, grouping: Grouping) -> RowGroups:
 
 
 def row_groups_us(reader: SegmentReader, grouping: Grouping) -> float:
-    """About what it takes to get them and to choose rows by them."""
+    """Estimate the cost of computing the groups and selecting rows by them."""
     return reader.row_count * (HIT_US if known_groups(reader, grouping) is None else KNOWN_ROW_US)
 
 
 def rows_among(reader: SegmentReader, grouping: Grouping, wanted: Column, mask: RowMask | None) -> RowMask:
-    """Of the rows in `mask` (None: all) those in groups of the wanted values."""
+    """Return the rows in `mask` (None: all) whose group key is in `wanted`."""
     groups = row_groups(reader, grouping)
     keep = is_among(group_values(reader, _lenient(grouping), groups.examples), wanted)[groups.codes]
     return RowMask.of(keep if mask is None else keep & mask.keep)

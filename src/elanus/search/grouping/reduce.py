@@ -1,10 +1,12 @@
-"""Grouping hits by a value they share: which rows stay, and in which order.
+"""Selects and orders the hits of a grouped search.
 
-Groups stand in the order of their best hit, a group's hits together and best first, ties by key. Of equal keys the best
-hit counts, whichever group it is in; null is a value like any other. A group that is among the best `limit` of all is
-among the best `limit` of every part that holds its best hit, so parts may be cut before they are merged. A part may
-cut members of a group whose best hit lies in another part: such groups may come out less full than they could, or with
-members that are not their nearest, until they are asked for by name (`Grouping.among`).
+Groups are ordered by their best hit. A group's hits are contiguous, best first, with ties broken by key. Of hits with
+equal keys only the best counts, whichever group it is in. Null is an ordinary group key.
+
+A group in the global top `limit` is also in the top `limit` of every partial result that holds its best hit, so partial
+results can be truncated before they are merged. A partial result may drop members of a group whose best hit is in
+another one. Such a group may come out underfilled, or with members that are not its nearest, until it is requested
+explicitly (`Grouping.among`).
 """
 
 from __future__ import annotations
@@ -33,13 +35,13 @@ from elanus.search.merging.reduce import (
 )
 
 _ARROW_ENCODES_FROM: Final = 1 << 12
-"""Numbers from which a hash table is faster than sorting them."""
+"""From this many values on, a hash table is faster than sorting."""
 
 Codes = npt.NDArray[np.int64]
 
 
 def group_codes(column: Column) -> Codes:
-    """Integers that are equal iff the values are; null has one of its own."""
+    """Return integers that are equal iff the values are. Null gets its own code."""
     values = column.values
     if isinstance(values, np.ndarray) and len(values) < _ARROW_ENCODES_FROM:
         codes = np.unique(values, return_inverse=True)[1].astype(np.int64)
@@ -51,9 +53,8 @@ def group_codes(column: Column) -> Codes:
 
 
 def gathered(codes: Codes) -> tuple[Rows, Rows]:
-    """The places of equal codes, which are not negative, together: first those of the code that comes first. Beside
-    them how many places each code has."""
-    # Numbers of two bytes are sorted in one pass.
+    """Group the positions of non-negative codes, in order of first appearance. Also return the group sizes."""
+    # NumPy radix-sorts 16-bit integers.
     sortable = codes.astype(np.uint16) if codes.max(initial=0) < 1 << 16 else codes
     order = np.argsort(sortable, kind="stable")
     begins = np.ones(len(codes), np.bool_)
@@ -65,14 +66,16 @@ def gathered(codes: Codes) -> tuple[Rows, Rows]:
 
 
 def places_within(counts: Rows) -> Rows:
-    """0, 1, 2 and so on for each of these runs."""
+    """Return 0, 1, 2, ... within each run of the given lengths."""
     ends = np.cumsum(counts)
     return np.asarray(np.arange(ends[-1] if len(ends) else 0) - np.repeat(ends - counts, counts))
 
 
 def grouped_rows(kept: Rows, queries: Rows, codes: Codes, limit: int, size: int) -> tuple[Rows, Rows]:
-    """Of `kept` rows, in order (query, badness): those of each query's first `limit` groups, `size` of each at most, in
-    groups. Beside them each row's place in its group."""
+    """Select at most `size` rows from each of each query's first `limit` groups.
+
+    `kept` must be sorted by (query, cost). Return the rows group by group, and each row's rank in its group.
+    """
     owners, groups = queries[kept], codes[kept] + 1  # null is 0
     by_group, counts = gathered(owners * (groups.max(initial=0) + 1) + groups)
     member = places_within(counts)
@@ -82,7 +85,7 @@ def grouped_rows(kept: Rows, queries: Rows, codes: Codes, limit: int, size: int)
 
 
 def is_among(column: Column, wanted: Column) -> Mask:
-    """Which values are one of the wanted; null is where null is wanted."""
+    """Return the mask of values that are in `wanted`. Null matches null."""
     values, real = column.values, wanted.values
     if wanted.valid is not None:
         real = wanted.take(np.flatnonzero(wanted.valid)).values
@@ -97,7 +100,7 @@ def is_among(column: Column, wanted: Column) -> Mask:
 
 
 def merge_searched(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
-    """The partial results of a search, grouped or not, as one."""
+    """Merge the partial results of a search, grouped or not."""
     query_count, larger_is_better = len(vector.queries), vector.larger_is_better
     if vector.grouping is None:
         return merge_hits(parts, query_count, vector.k, larger_is_better)
@@ -105,7 +108,7 @@ def merge_searched(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
 
 
 def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, larger_is_better: bool) -> Hits:
-    """The best `vector.k` groups per query of several grouped results (at least one)."""
+    """Merge one or more grouped results into the top `vector.k` groups per query."""
     assert vector.grouping is not None
     hits = joined([part for part in parts if len(part.scores)] or parts[:1])
     queries = queries_of([part for part in parts if len(part.scores)] or parts[:1], query_count)
@@ -114,7 +117,7 @@ def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, l
     kept = best_rows(queries, costs, ranks, len(queries))
     codes = group_codes(groups_of(hits))
     rows, _ = grouped_rows(kept, queries, codes, vector.k, vector.grouping.size)
-    # Elements are in groups by their row, which no other part has.
+    # Elements are grouped by their row, which only one partial result holds.
     may_miss = vector.grouping.is_strict and vector.grouping.size > 1 and len(parts) > 1 and hits.elements is None
     return msgspec.structs.replace(
         taken(hits, queries, rows),
@@ -128,9 +131,11 @@ def merge_groups(parts: Sequence[Hits], query_count: int, vector: VectorQuery, l
 def _may_miss_nearer(
     parts: Sequence[Hits], limit: int, queries: Rows, codes: Codes, costs: npt.NDArray[np.float32], rows: Rows
 ) -> bool:
-    """Whether a part may have cut a nearer row than one of the chosen ones, which are `rows` of all parts' hits.
+    """Return whether a partial result may have dropped a row that is nearer than a selected one.
 
-    A part with as many groups as it may tell has cut others, whose rows are no nearer than the best of its last one."""
+    `rows` are the selected positions among all hits. A partial result with `limit` groups has dropped further groups,
+    whose rows are no nearer than the best hit of its last group.
+    """
     owned = queries * (codes.max(initial=0) + 2) + codes + 1  # null is 0
     start = 0
     for part in parts:
@@ -149,13 +154,13 @@ def _may_miss_nearer(
 
 
 def groups_of(hits: Hits) -> Column:
-    """The groups of a grouped result."""
+    """Return the group keys of a grouped result."""
     check(hits.groups is not None or not len(hits.scores), "hits of a grouped search come without their groups")
     return Column(np.empty(0, np.int64)) if hits.groups is None else hits.groups
 
 
 def group_begins(hits: Hits) -> Mask:
-    """Which hits of a grouped result are the first ones of their groups."""
+    """Return the mask of hits that start a group in a grouped result."""
     begins = _changes(groups_of(hits))
     stops = np.cumsum(hits.counts)[:-1]
     begins[stops[stops < len(begins)]] = True
@@ -163,7 +168,7 @@ def group_begins(hits: Hits) -> Mask:
 
 
 def _changes(column: Column) -> Mask:
-    """Which values differ from the one before; the first one does."""
+    """Return the mask of values that differ from their predecessor. The first value always does."""
     values, valid, found = column.values, column.valid, np.ones(len(column), np.bool_)
     found[1:] = values[1:] != values[:-1] if isinstance(values, np.ndarray) else pc.not_equal(values[1:], values[:-1])
     if valid is not None:
@@ -172,7 +177,7 @@ def _changes(column: Column) -> Mask:
 
 
 def group_positions(hits: Hits) -> Rows:
-    """For each hit of a grouped result the place of its group within its query."""
+    """Return, for each hit of a grouped result, the rank of its group within its query."""
     number = np.cumsum(group_begins(hits)) - 1
     firsts = np.cumsum(hits.counts) - hits.counts
     has_hits = hits.counts > 0

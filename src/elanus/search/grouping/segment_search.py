@@ -1,17 +1,17 @@
-"""A grouped search of one segment: look at ever more of the nearest rows until there are enough groups.
+"""Grouped search of one segment: fetch more and more of the nearest rows until there are enough groups.
 
-Each round asks for the k nearest rows of the queries that still lack groups. A query is done when its nearest rows
-hold `vector.k` groups, for a strict search full ones, or when there are no more rows: the segment's rows that pass are
-all among them, or the search gave fewer than asked for because the rest is out of range. The nearest k rows determine
-the best groups: every row not seen is no better than every row seen, so once there are enough groups no unseen row
-founds a better one; and a full group's members are the best of all. Equally near ones go by key. Where rows stand in no
-order of keys, those as near as the last one seen therefore count as not seen yet.
+Each round fetches the k nearest rows for the queries that still lack groups. A query is done when its rows hold
+`vector.k` groups (full ones, in a strict search), or when no rows remain: either all eligible rows were fetched, or the
+search returned fewer than k because the rest are out of range. The nearest k rows determine the best groups. No unseen
+row is better than a seen one, so once there are enough groups no unseen row can start a better one, and a full group
+already has its best members. Ties are broken by key, so if rows are not in key order, rows that tie with the last one
+count as unseen.
 
-Where a field has few values, or the rows near a query are nearly all alike, that alone would rank every row. So a group
-of which a query has seen all that the answer can hold is left out of the query's next round, which then finds the
-nearest rows of the other groups. Queries that know the same groups are asked together; while there are many kinds of
-them, a round that goes deeper for all is cheaper. k grows `GROWTH`-fold from round to round up to the number of rows
-left, and with that many every query is done.
+If the field has few values, or nearly all rows near a query share one value, this alone would rank every row. So once a
+query has all members of a group that the result can hold, its next round excludes that group and finds the nearest rows
+of the others. Queries that exclude the same groups are searched as one batch. While there would be many batches, one
+deeper round for all queries is cheaper. k grows by the factor `GROWTH` each round, up to the number of remaining rows,
+at which point every query is done.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ from elanus.segment.reader import SegmentReader
 GROWTH: Final = 4
 FIRST_K_MIN: Final = 64
 FIRST_ROWS_PER_HIT: Final = 2
-"""Rows looked at first, for each hit of the answer."""
+"""Rows fetched in the first round, per requested hit."""
 ENTRIES_MAX: Final = 4 << 20
-"""Queries times k of one round held at once; more queries are asked in blocks."""
+"""Limit on queries times k in one search. More queries are searched in blocks."""
 SHARES_MAX: Final = 16
-"""Kinds of queries that are asked apart while going deeper for all is still far from ranking every row."""
+"""Limit on separate query batches, as long as a deeper round for all is far from ranking every row."""
 DEEP_SHARE: Final = 16
-"""From one row in so many on, a round counts as near to ranking every row."""
+"""A round is close to ranking every row once it fetches one row in this many."""
 
 Search: TypeAlias = Callable[[Rows, int, RowMask | None], Awaitable[BestRows]]
-"""The nearest k rows of the queries with these numbers, among these rows (None: all that may be found)."""
+"""Finds the k nearest rows for the queries with the given indexes, within a mask (None: all eligible rows)."""
 
 
 class _Seen(NamedTuple):
-    """Hits, by the query's number."""
+    """Hits, each with the index of its query."""
 
     queries: Rows
     rows: Rows
@@ -57,8 +57,7 @@ class _Seen(NamedTuple):
 
 
 class _Share(NamedTuple):
-    """Queries that are asked together for their nearest k rows outside of the groups `left_out`, of which all is known.
-    The queries ascend."""
+    """A batch of queries (ascending) that fetch their k nearest rows outside the complete groups `left_out`."""
 
     queries: Rows
     k: int
@@ -67,8 +66,11 @@ class _Share(NamedTuple):
 
 
 class _Left(NamedTuple):
-    """The places in a share of the queries that still lack groups, and the best hits so far of all its queries, each
-    with its place in its group."""
+    """The unfinished part of a batch.
+
+    `queries` are the batch positions of the queries that still lack groups. `best` are the best hits so far of all
+    queries in the batch, and `place` is each hit's rank in its group.
+    """
 
     queries: Rows
     best: _Seen
@@ -76,8 +78,10 @@ class _Left(NamedTuple):
 
 
 class _Groups(NamedTuple):
-    """The group of each row of the segment, how many rows that may be found each group has, and which rows share their
-    key with others (None: none): the best hit of a key counts, so that these are looked at in every round."""
+    """Each row's group, each group's number of eligible rows, and the rows with a duplicate key (None: none).
+
+    Only the best hit of a key counts, so rows with a duplicate key take part in every round.
+    """
 
     codes: Codes
     sizes: Rows
@@ -89,7 +93,7 @@ _NOTHING: Final = _Seen(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0
 
 @dataclass(frozen=True)
 class GroupedSearch:
-    """One segment, of which the rows in `mask` (None: all) may be found."""
+    """A grouped search of the rows in `mask` (None: all) of one segment."""
 
     reader: SegmentReader
     vector: VectorQuery
@@ -100,7 +104,7 @@ class GroupedSearch:
     compute: Compute
 
     async def run(self, read: ShardRead) -> Hits:
-        """The best groups of each query."""
+        """Return the best groups of each query."""
         first_k = max(FIRST_K_MIN, FIRST_ROWS_PER_HIT * self.vector.k * self.grouping.size)
         shares = [_Share(np.arange(len(self.vector.queries)), first_k, np.empty(0, np.int64), _NOTHING)]
         ended: list[_Seen] = []
@@ -125,7 +129,7 @@ class GroupedSearch:
         return await run_weighed(self.compute, HIT_US * len(seen.rows), self._as_hits, read, seen)
 
     def _choose(self, share: _Share, nearest: BestRows | None, is_last: bool) -> tuple[_Seen, _Left | None]:
-        """The best groups of the queries that are done, and of the others, if there are any."""
+        """Return the best groups of the finished queries, and the state of the unfinished ones, if any."""
         count = len(share.queries)
         is_first = not len(share.known.rows)
         seen, is_done = _NOTHING if is_first else _among(share.known, share.queries), np.full(count, is_last)
@@ -137,14 +141,14 @@ class GroupedSearch:
             new = _Seen(np.nonzero(found)[0], nearest.rows[found], nearest.scores[found])
             seen = new if is_first else _joined([seen, new])
         queries, rows, scores = seen
-        # What one search found is in order already, if rows stand in the order of their keys.
+        # The result of a single search is already sorted if the rows are in key order.
         kept = np.arange(len(rows)) if is_first and not self.reader.may_repeat_keys else self._best(seen)
         known = known_groups(self.reader, self.grouping)
         if self.grouping.path and self.grouping.is_strict_cast:
-            known = None  # A value of another type is found by looking at it.
+            known = None  # A strict cast must inspect each hit's value.
         if known is not None:
             codes = known.codes[rows]
-        elif is_first and count == 1:  # One search finds no row twice.
+        elif is_first and count == 1:  # One search returns no row twice.
             codes = group_codes(group_values(self.reader, self.grouping, rows))
         else:
             distinct, inverse = np.unique(rows, return_inverse=True)
@@ -160,12 +164,12 @@ class GroupedSearch:
         return chosen, None if is_done.all() else _Left(np.flatnonzero(~is_done), best, place)
 
     def _best(self, seen: _Seen) -> Rows:
-        """The places of all hits in order, each key once."""
+        """Return the positions of the hits in result order, with each key once."""
         ranks = key_ranks(Column(self.reader.keys).take(seen.rows).values)
         return best_rows(seen.queries, -seen.scores if self.larger_is_better else seen.scores, ranks, len(seen.rows))
 
     def _asked_on(self, share: _Share, left: _Left) -> list[_Share]:
-        """The queries that are left of the share, put together by the groups that they know all of."""
+        """Return the next round's batches: the unfinished queries, batched by their set of complete groups."""
         k, (open_, best, place) = GROWTH * share.k, left
         codes, sizes, _ = self._groups
         starts = np.flatnonzero(place == 0)
@@ -193,14 +197,14 @@ class GroupedSearch:
 
     @property
     def _rows_us(self) -> float:
-        """About what `_groups` takes, and a choice of rows by it."""
+        """Estimated cost of computing `_groups` and selecting rows by it."""
         if self.reader.may_repeat_keys:
             return HIT_US * self.reader.row_count
         return row_groups_us(self.reader, self.grouping)
 
     @cached_property
     def _groups(self) -> _Groups:
-        """Made when the first round was not enough."""
+        """The groups of all rows, computed only if the first round is not enough."""
         reader, codes = self.reader, row_groups(self.reader, self.grouping).codes
         sizes = np.bincount(codes if self.mask is None else codes[self.mask.keep], minlength=int(codes.max()) + 1)
         repeated = None
@@ -214,7 +218,7 @@ class GroupedSearch:
         return _Groups(codes, sizes, repeated)
 
     def _rest(self, left_out: Codes) -> RowMask:
-        """The rows that may be found, without those of groups that are known."""
+        """Return the eligible rows outside the complete groups `left_out`."""
         codes, sizes, repeated = self._groups
         is_open = np.ones(len(sizes), np.bool_)
         is_open[left_out] = False
@@ -239,12 +243,12 @@ class GroupedSearch:
 
 
 def _joined(parts: list[_Seen]) -> _Seen:
-    """One after another; at least one."""
+    """Concatenate one or more sets of hits."""
     queries, rows, scores = zip(*parts, strict=True)
     return _Seen(np.concatenate(queries), np.concatenate(rows), np.concatenate(scores))
 
 
 def _among(seen: _Seen, queries: Rows) -> _Seen:
-    """The hits of these queries, which ascend, by the query's place among them."""
+    """Return the hits of these ascending queries, renumbered by position in `queries`."""
     mine = np.isin(seen.queries, queries)
     return _Seen(queries.searchsorted(seen.queries[mine]), seen.rows[mine], seen.scores[mine])

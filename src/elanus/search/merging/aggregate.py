@@ -1,9 +1,9 @@
-"""Aggregates over the rows of a query, grouped by the values of fields: partial at each segment, merged on the way up.
+"""GROUP BY for queries: each segment computes partial aggregates, which are merged at every level above.
 
-A partial result is a table with one row per group: the group's values, then the states of the aggregates. `count` and
-`sum` add up, `min` and `max` compare, and `avg` is carried as a sum and a count until it is finished. NULL is a group
-of its own and is left out of every aggregate but `count(*)`; the sum of no value is NULL. Sums of integers are 64 bits
-and wrap, as arithmetic in filters does.
+A partial result is a table with one row per group: the group keys, then the aggregate states. `count` and `sum` are
+added, `min` and `max` are compared, and `avg` is carried as a sum and a count until it is finalized. NULL forms its own
+group and is ignored by every aggregate except `count(*)`. The sum of no values is NULL. Integer sums are 64 bits wide
+and wrap around, like arithmetic in filters.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _MERGED = {"count": "sum", "sum": "sum", "min": "min", "max": "max"}
 
 
 def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, read_timestamp: int) -> Found:
-    """The groups of these rows of one segment."""
+    """Return the partial aggregates of these rows of one segment."""
     valued = {
         *aggregation.group_field_ids,
         *(one.field_id for one in aggregation.aggregates if one.function != "count"),
@@ -41,13 +41,13 @@ def partial_groups(reader: SegmentReader, rows: Rows, aggregation: Aggregation, 
 
 
 def _presence(reader: SegmentReader, field_id: int, rows: Rows) -> pa.Array:
-    """Something where the rows have a value, which need not be read to be counted."""
+    """Return a dummy array with the field's nulls, so that counting does not read the values."""
     valid = reader.column(field_id).valid
     return pa.array(np.zeros(len(rows), np.int8), mask=None if valid is None else ~valid[rows])
 
 
 def no_groups(schema: CollectionSchema, aggregation: Aggregation, read_timestamp: int) -> Found:
-    """The groups of no rows."""
+    """Return the partial aggregates of an empty input."""
     columns = {}
     for field_id in _field_ids(aggregation):
         field = schema.field_by_id(field_id)
@@ -74,7 +74,7 @@ def _partial(columns: Mapping[int, pa.Array], row_count: int, aggregation: Aggre
 
 
 def merged_groups(parts: Sequence[Found], aggregation: Aggregation) -> Found:
-    """The groups of several partial results as one."""
+    """Merge several partial aggregates."""
     names = _group_names(aggregation)
     folds = [(f"s{place}", _MERGED[kind]) for place, (_, kind) in enumerate(_states(aggregation))]
     tables = [
@@ -85,7 +85,7 @@ def merged_groups(parts: Sequence[Found], aggregation: Aggregation) -> Found:
 
 
 def finished(found: Found, aggregation: Aggregation) -> tuple[list[Column], list[Column]]:
-    """The groups' values and the aggregates, in the order of the aggregation; a count of no rows is 0."""
+    """Return the group keys and the final aggregates, in the requested order. The count of no rows is 0."""
     group_count = len(aggregation.group_field_ids)
     states = list(found.groups[group_count:])
     results = []
@@ -104,7 +104,7 @@ def _group_names(aggregation: Aggregation) -> list[str]:
 
 
 def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
-    """Each state with the aggregate it serves and the function that makes it."""
+    """Return each aggregate state as (aggregate, function that computes the state)."""
     states = []
     for one in aggregation.aggregates:
         kinds = ("sum", "count") if one.function == "avg" else (one.function,)
@@ -115,7 +115,9 @@ def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
 def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> Found:
     grouped = table.group_by(names, use_threads=False).aggregate(list(folds))
     if grouped.num_rows > QUERY_GROUP_COUNT_MAX:
-        raise RequestError(f"the query has more than {QUERY_GROUP_COUNT_MAX} groups; filter or group by less")
+        raise RequestError(
+            f"the query has more than {QUERY_GROUP_COUNT_MAX} groups; narrow the filter or group by fewer fields"
+        )
     columns = [*names, *(f"{name}_{kind}" for name, kind in folds)]
     groups = tuple(from_arrow(grouped.column(name)) for name in columns)
     return Found(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)

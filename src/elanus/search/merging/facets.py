@@ -1,9 +1,9 @@
-"""Facets: the hits of a search put in buckets by the values of fields, level within level.
+"""Facets: nested bucket aggregations over the hits of a search.
 
-The hits are taken query by query, better ones first. A level puts those of each parent (at the first level, of each
-query) into one bucket for each combination of values, NULL being a value like any other. It computes metrics of every
-bucket, puts the buckets in order, keeps the first `size` of each parent, and hands their hits on to the next level.
-Buckets that nothing orders stand as their first hits do.
+Hits are processed per query, best first. Each level splits the hits of each parent (at the first level, each query)
+into one bucket per combination of key values; NULL is an ordinary value. It computes each bucket's metrics, sorts the
+buckets, keeps the first `size` per parent, and passes their hits to the next level. Buckets that tie stay in the order
+of their first hits.
 """
 
 from __future__ import annotations
@@ -20,19 +20,22 @@ from elanus.search.merging.order_by import sorted_within
 from elanus.search.merging.reduce import position_in_run, queries_of
 
 SCORE_ID: Final = -1
-"""Stands among a hit's fields for its score."""
+"""Pseudo field id of a hit's score."""
 COUNT_ID: Final = 0
-"""Stands among what buckets are ordered by for the number of their hits."""
+"""Pseudo field id for ordering buckets by their hit count."""
 
 
 def metric_id(place: int) -> int:
-    """Stands among what buckets are ordered by for the metric at that place."""
+    """Return the pseudo field id for ordering buckets by the metric at this index."""
     return -1 - place
 
 
 class BoundLevel(NamedTuple):
-    """A `BucketLevel` in ids of fields. `order` is by key fields, `COUNT_ID` or a `metric_id`; `sort`, the order of the
-    `top` hits that are shown of each bucket, by fields or `SCORE_ID`."""
+    """A `BucketLevel` with its names resolved to field ids.
+
+    `order` sorts buckets by key fields, `COUNT_ID` or a `metric_id`. `sort` orders the `top` hits returned for each
+    bucket, by fields or `SCORE_ID`.
+    """
 
     key_ids: tuple[int, ...]
     size: int
@@ -43,8 +46,11 @@ class BoundLevel(NamedTuple):
 
 
 class Buckets(NamedTuple):
-    """The buckets of one level, those of a parent together: `per_parent` says how many each has. `hits` are the numbers
-    of the hits that are shown, `per_bucket` of each."""
+    """The buckets of one level, contiguous by parent.
+
+    `per_parent` is each parent's bucket count. `hits` are the indexes of the returned hits, and `per_bucket` is their
+    count in each bucket.
+    """
 
     per_parent: Rows
     keys: tuple[Column, ...]
@@ -55,8 +61,11 @@ class Buckets(NamedTuple):
 
 
 def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = None) -> list[Buckets]:
-    """The buckets of all levels. The hits bring all fields that the levels name; `order` are their numbers in order,
-    None if they stand in it, or in groups by all fields of the only level."""
+    """Return the buckets of all levels. `hits` must include every field that the levels name.
+
+    `order` is the sort order of the hits. Pass None if they are already sorted, or grouped by all key fields of the
+    only level.
+    """
     columns = {**hits.fields, SCORE_ID: Column(hits.scores)}
     rows = np.arange(len(hits.scores)) if order is None else order
     parents, parent_count = queries_of([hits], len(hits.counts))[rows], len(hits.counts)
@@ -73,8 +82,7 @@ def buckets_of(hits: Hits, levels: Sequence[BoundLevel], order: Rows | None = No
 
 
 class _Together(NamedTuple):
-    """Rows, each with its parent's number; `by_bucket` their places with those of each bucket together, `counts` how
-    many each bucket has."""
+    """Rows with their parent indexes. `by_bucket` orders their positions by bucket; `counts` are the bucket sizes."""
 
     rows: Rows
     parents: Rows
@@ -85,7 +93,7 @@ class _Together(NamedTuple):
 def _filled(
     columns: Mapping[int, Column], level: BoundLevel, together: _Together, parent_count: int
 ) -> tuple[Buckets, Rows, Rows]:
-    """One level's buckets, and the rows in them, each with its bucket's number."""
+    """Return one level's buckets, the rows in them, and each row's bucket index."""
     rows, parents, by_bucket, counts = together
     starts = np.cumsum(counts) - counts
     firsts = by_bucket[starts]
@@ -122,23 +130,23 @@ def _filled(
 
 
 def _codes(parents: Rows, keys: Sequence[Column], rows: Rows) -> Codes:
-    """One number for each of these rows, the same for those of one bucket."""
+    """Return a code for each row; rows of the same bucket get the same code."""
     first, *further = [group_codes(key)[rows] + 1 for key in keys]  # null is 0
     codes = parents * (first.max(initial=0) + 1) + first
-    for values in further:  # Numbered anew each time, so that they stay small.
+    for values in further:  # Renumber each time to avoid overflow.
         codes = np.unique(codes, return_inverse=True)[1] * (values.max(initial=0) + 1) + values
     return np.asarray(codes)
 
 
 class _Grouped(NamedTuple):
-    """The hits of all buckets, those of each together, from its start on."""
+    """The hits of all buckets, contiguous by bucket, with each bucket's start and size."""
 
     hits: Rows
     starts: Rows
     counts: Rows
 
     def metric(self, one: Aggregate, column: Column | None) -> Column:
-        """One value for each bucket. NULLs don't count; the sum, mean and extremes of no value are NULL."""
+        """Return the metric of each bucket. NULLs are ignored; sum, avg, min and max of no values are NULL."""
         if column is None:
             return Column(self.counts)
         column = column.take(self.hits)

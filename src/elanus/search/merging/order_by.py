@@ -1,8 +1,7 @@
-"""Rows in the order that a read asks for: key after key, each the values of a field or what its JSON holds at a path.
+"""ORDER BY: sorts rows by a list of keys, each a field or a JSON path.
 
-Rows of a query then go by primary key, so that their order is total; hits of a search that are equal stay as they were,
-the better one first. In JSON, values of different types are in the order false, true, numbers, strings; what is missing
-or no such value counts as null.
+Query rows that tie are ordered by primary key, so their order is total. Search hits that tie keep their order, best
+first. JSON values of different types sort as false, true, numbers, strings; missing and other values count as null.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from elanus.search.grouping.reduce import group_begins
 from elanus.search.merging.reduce import key_ranks, queries_of
 
 _PARTITION_FACTOR: Final = 8
-"""A single key is cut to its best rows first when at most one row in so many is wanted."""
+"""Preselect candidates before sorting if at most one row in this many is requested."""
 Ranks = npt.NDArray[Any]
 
 
 def ordered_rows(columns: Sequence[Column], order: Sequence[OrderKey], ties: Rows, limit: int) -> Rows:
-    """The numbers of the first `limit` rows (-1: all); `columns` belong to the keys of `order`, `ties` decides last."""
+    """Return the indexes of the first `limit` rows (-1: all). `columns` match `order`; `ties` is the last key."""
     keys = _keys(columns, order)
     count = len(ties)
     if limit < 0 or limit * _PARTITION_FACTOR > count:
@@ -36,8 +35,7 @@ def ordered_rows(columns: Sequence[Column], order: Sequence[OrderKey], ties: Row
 
 
 def ordered_hits(hits: Hits, order: Sequence[OrderKey]) -> Hits:
-    """The hits of each query in that order, or the groups of a grouped search, by the first hit of each. The hits bring
-    the fields that the order names."""
+    """Sort each query's hits, or its groups by their first hit. `hits` must include the fields in `order`."""
     count = len(hits.scores)
     if not count:
         return hits
@@ -53,7 +51,7 @@ def ordered_hits(hits: Hits, order: Sequence[OrderKey]) -> Hits:
 
 
 def _arranged(hits: Hits, rows: Rows) -> Hits:
-    """All hits in this order, which keeps those of each query where they were together."""
+    """Reorder all hits by `rows`, which must keep each hit within its query's range."""
     return msgspec.structs.replace(
         hits,
         keys=hits.keys.take(rows),
@@ -65,18 +63,18 @@ def _arranged(hits: Hits, rows: Rows) -> Hits:
 
 
 def sorted_within(owners: Rows, columns: Sequence[Column], order: Sequence[OrderKey]) -> Rows:
-    """Row numbers owner by owner, those of each in that order; equal rows stay as they were."""
+    """Return the stable sort order by owner, then by `order`."""
     return np.lexsort((*_keys(columns, order), owners))
 
 
 def _keys(columns: Sequence[Column], order: Sequence[OrderKey]) -> list[Ranks]:
-    """What `lexsort` takes for that order, least significant first."""
+    """Return the `lexsort` keys for `order`, least significant first."""
     keys = [part for column, key in zip(columns, order, strict=True) for part in _sortable(column, key)]
     return keys[::-1]
 
 
 def _sortable(column: Column, key: OrderKey) -> list[Ranks]:
-    """Arrays, most significant first, whose ascending order is the key's: where the nulls are, then the values."""
+    """Return arrays, most significant first, whose ascending order is the key's: null flags, then values."""
     if key.path:
         return _sortable_documents(json_shredding.shred_column(column, key.path), key)
     return [*_nulls(column.valid, key), *_values(key_ranks(column.values), column.valid, key)]
@@ -92,7 +90,7 @@ def _sortable_documents(found: json_shredding.Shred, key: OrderKey) -> list[Rank
     is_number = is_integer | (kinds == json_shredding.FLOAT)
     parts = _nulls(is_truth | is_number | is_text, key)
     parts += _values(is_number + 2 * is_text.astype(np.int8), None, key)
-    # The integers decide between those that are the same as floating-point numbers.
+    # The integer key breaks ties between integers that round to the same float.
     parts += _values(np.where(is_number, found.numbers, 0), None, key)
     parts += _values(found.integers, is_truth | is_integer, key)
     if is_text.any():
@@ -105,7 +103,7 @@ def _nulls(valid: Mask | None, key: OrderKey) -> list[Ranks]:
 
 
 def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
-    """The values in the direction of the key, all that are not valid alike."""
+    """Return sort keys for the values in the key's direction. All nulls compare equal."""
     if valid is not None:
         ranks = np.where(valid, ranks, 0)
     if ranks.dtype.kind != "f":
@@ -119,7 +117,7 @@ def _values(ranks: Ranks, valid: Mask | None, key: OrderKey) -> list[Ranks]:
 
 
 def _candidates(keys: Sequence[Ranks], limit: int) -> Rows:
-    """Rows among which the first `limit` are: all that the leading keys do not rule out."""
+    """Return a superset of the first `limit` rows: those that the leading keys do not rule out."""
     among = np.arange(len(keys[0]))
     wanted = limit
     settled: list[Rows] = []

@@ -1,4 +1,4 @@
-"""Merges the partial answers to a query, from segments, nodes or shards: rows by key, rows in an order, or groups."""
+"""Merges partial query results from segments, nodes or shards: rows by key, ordered rows, or groups."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from elanus.search.merging.reduce import key_ranks, merge_found, taken_rows
 
 
 def merged(parts: Sequence[Found], read: ShardRead) -> Found:
-    """At most `read.limit` rows (or all groups) of several answers; at least one. Of each key the newest row."""
+    """Merge one or more results into at most `read.limit` rows (or all groups), keeping each key's newest row."""
     if read.terms is not None:
         return merged_terms(parts, read.terms)
     if read.aggregation is not None:
@@ -23,7 +23,7 @@ def merged(parts: Sequence[Found], read: ShardRead) -> Found:
 
 
 def in_order(found: Found, read: ShardRead) -> Found:
-    """The first `read.limit` rows in the order that the read asks for."""
+    """Return the first `read.limit` rows in the read's ORDER BY order."""
     if not found.row_count or found.keys is None:
         return found
     columns = [found.fields[key.field_id] for key in read.order]

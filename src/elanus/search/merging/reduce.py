@@ -1,7 +1,7 @@
-"""Reducing partial results: the same functions serve query node, delegator and proxy.
+"""Top-k reduction of partial results, shared by the query node, the delegator and the proxy.
 
-Order is total: for searches better score first, then smaller key, then earlier element; for queries smaller key first.
-Of hits (or rows) with equal keys (and elements) one is kept, the best score (or the newest timestamp).
+The order is total. Searches sort by score, then key, then element; queries sort by key. Of hits with the same key and
+element, the one with the best score is kept. Of rows with the same key, the newest is kept.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from elanus.model.columns import Column, Rows, Values, concatenate
 from elanus.model.reads import Found, Hits
 
 FEW: Final = 200
-"""Of so few keys Python tells sooner than NumPy whether one is repeated."""
+"""Up to this many keys, a Python set finds duplicates faster than NumPy."""
 
 
 def merging_us(parts: Sequence[Hits] | Sequence[Found]) -> float:
-    """About what it takes to merge these answers."""
+    """Estimate the cost of merging these results."""
     cost_us = 0.0
     for part in parts:
         count = len(part.scores) if isinstance(part, Hits) else part.row_count
@@ -33,7 +33,7 @@ def merging_us(parts: Sequence[Hits] | Sequence[Found]) -> float:
 
 
 def key_ranks(keys: Values) -> npt.NDArray[np.int64]:
-    """Integers that compare as the keys do and are equal iff the keys are."""
+    """Return integers that have the same order and equality as the keys."""
     if isinstance(keys, np.ndarray):
         ranks: npt.NDArray[np.int64] = keys
         return ranks
@@ -45,7 +45,7 @@ def key_ranks(keys: Values) -> npt.NDArray[np.int64]:
 
 
 def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_better: bool) -> Hits:
-    """The best `limit` hits per query of several partial results (at least one), each key once."""
+    """Merge one or more partial results into the top `limit` hits per query, with each key once."""
     if len(parts) == 1 and query_count == 1 and _is_merged(parts[0], larger_is_better):
         return _first_hits(parts[0], limit)
     read_timestamp = max(part.read_timestamp for part in parts)
@@ -75,7 +75,7 @@ def merge_hits(parts: Sequence[Hits], query_count: int, limit: int, larger_is_be
 
 
 def _is_merged(hits: Hits, larger_is_better: bool) -> bool:
-    """Whether these few hits of one query need no merging: no two share a key or a score, and they are in order."""
+    """Return whether one query's few hits need no merge: they are sorted, with distinct keys and scores."""
     keys, scores = hits.keys.values, hits.scores
     is_plain = hits.elements is None and hits.groups is None and isinstance(keys, np.ndarray)
     if not is_plain or len(scores) > FEW:
@@ -86,7 +86,7 @@ def _is_merged(hits: Hits, larger_is_better: bool) -> bool:
 
 
 def _first_hits(hits: Hits, limit: int) -> Hits:
-    """Of one query's hits the first ones."""
+    """Return the first `limit` hits of a single query."""
     if len(hits.scores) <= limit:
         return hits
     return msgspec.structs.replace(
@@ -99,20 +99,20 @@ def _first_hits(hits: Hits, limit: int) -> Hits:
 
 
 def _elements_of(parts: Sequence[Hits]) -> Rows | None:
-    """The elements of all hits; None of a search of rows."""
+    """Return the element offsets of all hits, or None for a row-level search."""
     found = [part.elements for part in parts if part.elements is not None]
     return np.concatenate(found) if found else None
 
 
 def hit_ranks(ranks: Rows, elements: Rows | None) -> Rows:
-    """Integers in the order of (key, element)."""
+    """Return integers that sort like (key, element)."""
     if elements is None or not len(elements):
         return ranks
     return np.asarray(np.unique(ranks, return_inverse=True)[1] * (elements.max() + 1) + elements, np.int64)
 
 
 def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
-    """Row numbers of each query's `limit` cheapest distinct keys, in order (query, cost, key)."""
+    """Return the indexes of each query's `limit` lowest-cost distinct keys, sorted by (query, cost, key)."""
     order = np.lexsort((ranks, costs, queries))
     if len(order) > 1:
         by_key = np.lexsort((costs[order], ranks[order], queries[order]))
@@ -126,7 +126,7 @@ def best_rows(queries: Rows, costs: npt.NDArray[np.floating[Any]], ranks: Rows, 
 
 
 def _best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) -> Rows:
-    """`best_rows` of one query alone, which most searches have, in a third of the steps."""
+    """Compute `best_rows` for the common case of a single query, in a third of the steps."""
     order = np.lexsort((ranks, costs))
     if len(ranks) <= FEW and len(set(ranks.tolist())) == len(ranks):
         return order[:limit]
@@ -135,7 +135,7 @@ def _best_of_one(costs: npt.NDArray[np.floating[Any]], ranks: Rows, limit: int) 
 
 
 def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
-    """For each element its index within its run of equal values."""
+    """Return each element's index within its run of equal values."""
     count = len(sorted_values)
     if count == 0:
         return np.empty(0, np.int64)
@@ -146,7 +146,7 @@ def position_in_run(sorted_values: npt.NDArray[Any]) -> Rows:
 
 
 def merge_found(parts: Sequence[Found], limit: int) -> Found:
-    """Rows of several partial queries in key order, each key once (the newest), at most `limit` (-1: all)."""
+    """Merge partial query results in key order, keeping each key's newest row and at most `limit` (-1: all)."""
     read_timestamp = max(part.read_timestamp for part in parts)
     read_position = max(part.read_position for part in parts)
     parts = [part for part in parts if part.row_count] or list(parts[:1])
@@ -164,7 +164,7 @@ def merge_found(parts: Sequence[Found], limit: int) -> Found:
 
 
 def taken_rows(found: Found, rows: Rows) -> Found:
-    """These rows of a query's answer, in this order."""
+    """Return these rows of a query result, in the given order."""
     return msgspec.structs.replace(
         found,
         row_count=len(rows),
@@ -175,7 +175,7 @@ def taken_rows(found: Found, rows: Rows) -> Found:
 
 
 def newest_rows(ranks: Rows, timestamps: npt.NDArray[np.uint64], limit: int) -> Rows:
-    """Row numbers in key order, for each key the one with the largest timestamp, at most `limit` (-1: all)."""
+    """Return the index of each key's newest row, in key order, at most `limit` (-1: all)."""
     order = np.lexsort((timestamps, ranks))
     if len(order) > 1:
         sorted_ranks = ranks[order]
@@ -186,12 +186,12 @@ def newest_rows(ranks: Rows, timestamps: npt.NDArray[np.uint64], limit: int) -> 
 
 
 def queries_of(parts: Sequence[Hits], query_count: int) -> Rows:
-    """The query of each hit, part after part."""
+    """Return the query index of each hit of the concatenated parts."""
     return np.concatenate([np.repeat(np.arange(query_count), part.counts) for part in parts])
 
 
 def joined(parts: Sequence[Hits]) -> Hits:
-    """All hits of several parts one after another, not ordered by query (`counts` are their sum)."""
+    """Concatenate the hits of several parts without regrouping them by query. `counts` are summed."""
     columns = [part.groups for part in parts if part.groups is not None]
     return Hits(
         counts=np.asarray(np.sum([part.counts for part in parts], axis=0), np.int64),
@@ -206,7 +206,7 @@ def joined(parts: Sequence[Hits]) -> Hits:
 
 
 def taken(hits: Hits, queries: Rows, rows: Rows) -> Hits:
-    """These hits only, in this order, which keeps queries together; `queries` is the query of each of all hits."""
+    """Select the hits at `rows`, which must be grouped by query. `queries` is each input hit's query index."""
     return msgspec.structs.replace(
         hits,
         counts=np.bincount(queries[rows], minlength=len(hits.counts)).astype(np.int64),
@@ -231,6 +231,5 @@ def _take_fields(parts: Sequence[dict[int, Column]], rows: Rows) -> dict[int, Co
 
 
 def empty_hits(query_count: int, key_values: Values | None = None) -> Hits:
-    """No hits for any query."""
     keys = Column(np.empty(0, np.int64) if key_values is None else key_values[:0])
     return Hits(counts=np.zeros(query_count, np.int64), keys=keys, scores=np.empty(0, np.float32))

@@ -1,1 +1,1 @@
-"""Changes the order of hits: fusion, boosts and function chains."""
+"""Reranking of hits: fusion, boosts and function chains."""

@@ -1,8 +1,8 @@
-"""Boosts: the scores of a segment's hits changed by filters, weights and chance, and the hits put in order again.
+"""Boosts: rescore a segment's hits by filters, weights and random factors, and sort them again.
 
-Only what the search of the segment found is looked at: a boost reorders candidates, it fetches none. Rows that no
-boost's filter passes keep their score. Random fractions are a function of the seed and of a field's value (or the row's
-place in the segment), by the finalizer of splitmix64 (Steele, Lea, Flood 2014).
+A boost only reorders the candidates that the segment search found; it fetches no others. Rows that match no boost's
+filter keep their score. Random factors are a function of the seed and a field's value (or the row's offset in the
+segment), computed with the splitmix64 finalizer (Steele, Lea, Flood 2014).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def boosted(
     chance: Random,
     larger: bool,
 ) -> BestRows:
-    """The hits with their new scores, in order; `filters` are those of the boosts."""
+    """Return the rescored hits, sorted. `filters` are the parsed filters of the boosts."""
     found = nearest.rows >= 0
     rows = nearest.rows[found]
     distinct, inverse = np.unique(rows, return_inverse=True)
@@ -59,7 +59,7 @@ def _in_order(scores: npt.NDArray[np.float32], rows: Rows, larger: bool) -> Best
 
 
 def _fractions(boost: Boost, reader: SegmentReader, rows: Rows) -> npt.NDArray[np.float64]:
-    """One for each row, or in [0, 1) by chance."""
+    """Return each row's pseudo-random factor in [0, 1), or 1 if the boost has no seed."""
     if boost.random_seed is None:
         return np.ones(len(rows))
     values = rows

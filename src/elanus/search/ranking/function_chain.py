@@ -1,4 +1,4 @@
-"""Runs function chains over hits, step by step: columns are computed, each query's hits put in order and cut."""
+"""Runs function chains over hits, step by step: compute columns, sort each query's hits, apply limits."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ Numbers = npt.NDArray[np.float64]
 
 
 class ChainRun:
-    """Hits on their way through a chain. They bring the fields that it names. `turned`: their scores are distances, of
-    which the chain sees the opposite, so that larger is better."""
+    """The state of hits as they pass through a chain. The hits must include the fields that the chain names.
+
+    Pass `turned` if the scores are distances: the chain then sees them negated, so that larger is better.
+    """
 
     def __init__(self, hits: Hits, chain: Chain, *, turned: bool = False) -> None:
         self._chain = chain
@@ -27,7 +29,7 @@ class ChainRun:
         self._made = {SCORE: Column(-hits.scores if turned else hits.scores)}
 
     def apply(self, step: Map | Sort | Limit) -> None:
-        """One step, which asks no model."""
+        """Apply one step that does not call a model."""
         match step:
             case Map(output, expression):
                 self.write(output, self._computed(expression))
@@ -42,23 +44,23 @@ class ChainRun:
                 self._keep(np.flatnonzero((places >= offset) & (places < offset + limit)))
 
     def column(self, name: str) -> Column:
-        """What the hits have under this name."""
+        """Return a computed column, the key or a field by name."""
         if name in self._made:
             return self._made[name]
         return self._hits.keys if name == KEY else self._hits.fields[self._chain.field_ids[name]]
 
     def write(self, name: str, column: Column) -> None:
-        """A value for each hit."""
+        """Store a computed column, with one value per hit."""
         self._made[name] = column
 
     @property
     def counts(self) -> npt.NDArray[np.int64]:
-        """How many hits each query has."""
+        """Number of hits of each query."""
         return self._hits.counts
 
     @property
     def hits(self) -> Hits:
-        """What has become of them. A hit without a new score has 0."""
+        """The current hits. A null score becomes 0."""
         if not self._chain.writes_score:
             return self._hits
         scores = self._made[SCORE]
@@ -96,7 +98,7 @@ class ChainRun:
             case RoundTo(name, decimals):
                 column, factor = self.column(name), 10.0**decimals
                 return Column(np.floor(np.asarray(column.values, np.float64) * factor + 0.5) / factor, column.valid)
-        raise InvariantError(f"no step of a chain computes {type(expression).__name__}")
+        raise InvariantError(f"unsupported function chain expression: {type(expression).__name__}")
 
 
 def _combined(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Numbers:
@@ -115,7 +117,7 @@ def _combined(numbers: Numbers, mode: str, weights: tuple[float, ...]) -> Number
 
 
 def chained(hits: Hits, chain: Chain, *, turned: bool = False) -> Hits:
-    """The hits after all steps of a chain that asks no model."""
+    """Run a chain that calls no model, and return the resulting hits."""
     run = ChainRun(hits, chain, turned=turned)
     for step in chain.steps:
         run.apply(step)

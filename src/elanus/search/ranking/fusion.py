@@ -1,9 +1,10 @@
-"""Fusing the hits of several searches into one order, and reordering the hits of one, by a ranker.
+"""Rank fusion: combines the hits of several searches, or reorders those of one, with a ranker.
 
-A row found by several searches is one row; its values are taken from the first search that found it. Where all found
-elements of lists, each element counts as a row. Order is total: better fused score first, then smaller key. Grouped
-hits come out in groups: a group's score is the best, the sum or the mean of those of its (at most `size`) best rows; of
-equal scores the larger group goes first, then the one with the smaller first key.
+A row found by several searches appears once, with the values from the first search that found it. If all searches are
+element-level, each element counts as a row. The order is total: fused score, then key.
+
+Grouped hits stay grouped. A group's score is the maximum, sum or mean of the scores of its (at most `size`) best rows.
+On a tie the larger group comes first, then the one with the smaller first key.
 """
 
 from __future__ import annotations
@@ -26,15 +27,17 @@ from elanus.search.merging.reduce import hit_ranks, joined, key_ranks, position_
 
 
 class GroupOrder(NamedTuple):
-    """How fused hits are grouped: members at most, and what of them is the group's score."""
+    """Grouping of fused hits: the maximum group size, and how member scores combine into the group's score."""
 
     size: int
     scorer: str
 
 
 def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order: GroupOrder | None = None) -> Hits:
-    """All distinct rows of the searches, best first. `parts` (at least one) are those of `metrics`, of equal numbers of
-    queries; each part has a key once per query."""
+    """Return the distinct rows of all searches, best first.
+
+    `parts` (at least one) correspond to `metrics` and have equal query counts. Each has a key at most once per query.
+    """
     filled = [number for number, part in enumerate(parts) if len(part.scores)]
     if not filled:
         return parts[0]
@@ -69,7 +72,7 @@ def fuse(parts: Sequence[Hits], metrics: Sequence[Metric], ranker: Ranker, order
 
 
 def _distinct(queries: Rows, ranks: Rows) -> tuple[Rows, Rows]:
-    """The number of each hit's row among the distinct (query, key), and of each of these its first hit."""
+    """Number the distinct (query, key) pairs. Return each hit's pair number and each pair's first hit."""
     order = np.lexsort((ranks, queries))
     new = np.r_[True, (queries[order][1:] != queries[order][:-1]) | (ranks[order][1:] != ranks[order][:-1])]
     slots = np.empty(len(order), np.int64)
@@ -78,7 +81,7 @@ def _distinct(queries: Rows, ranks: Rows) -> tuple[Rows, Rows]:
 
 
 class _Merged:
-    """Contributions of searches by row, in float32, added one search after another."""
+    """Accumulates each row's score contributions in float32, one search at a time."""
 
     def __init__(self, count: int) -> None:
         self._sums = np.zeros(count, np.float32)
@@ -86,13 +89,13 @@ class _Merged:
         self._counts = np.zeros(count, np.int64)
 
     def add(self, slots: Rows, contributions: Scores) -> None:
-        """What one search says of these rows, each named once."""
+        """Add one search's contributions. `slots` must be distinct."""
         self._sums[slots] += contributions
         self._best[slots] = np.maximum(self._best[slots], contributions)
         self._counts[slots] += 1
 
     def scores(self, merge: str) -> Scores:
-        """Sum, largest, or mean."""
+        """Return the sum, maximum or mean of the contributions."""
         match merge:
             case _ if merge == SUM:
                 return self._sums
@@ -104,7 +107,7 @@ class _Merged:
 
 
 class _Rows(NamedTuple):
-    """Distinct rows: query, group, rank of the key, and how bad the score is."""
+    """Distinct rows, each with its query, group, key rank and cost (lower is better)."""
 
     queries: Rows
     codes: npt.NDArray[np.int64]
@@ -113,7 +116,7 @@ class _Rows(NamedTuple):
 
 
 def _in_groups(kept: Rows, rows: _Rows, order: GroupOrder) -> Rows:
-    """Of `kept`, which is in order (query, cost, key), at most `order.size` of each group, in the order of groups."""
+    """Return at most `order.size` rows per group, in group order. `kept` must be sorted by (query, cost, key)."""
     members, place = grouped_rows(kept, rows.queries, rows.codes, len(kept), order.size)
     starts = np.flatnonzero(place == 0)
     sizes = np.diff(np.r_[starts, len(members)])

@@ -69,7 +69,7 @@ def test_the_suite_rejects_an_index_that_forgets_the_mask(installed: Path) -> No
         ("HYPERPLANES", {"bits": "1"}, "Out of range in json: param 'bits' (1) should be in range [64, 8192]"),
         ("HYPERPLANES", {"metric_type": "L2"}, "metric type L2 not found or not supported, supported: [COSINE]"),
         ("MISSING", {}, "index type MISSING: nowhere:Nothing cannot be loaded: No module named 'nowhere'"),
-        ("MISNAMED", {}, "index type MISNAMED: broken:Faulty calls itself FAULTY"),
+        ("MISNAMED", {}, "index type MISNAMED: broken:Faulty has the name FAULTY"),
         ("ABSENT", {}, "invalid parameter[expected=valid index][actual=invalid index type: ABSENT]"),
     ],
 )

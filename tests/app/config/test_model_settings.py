@@ -70,5 +70,5 @@ def test_a_server_does_not_start_on_them(tmp_path: Path) -> None:
         LocalServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
     code, said = caught.value.args
     assert code == 2
-    assert "a setting of models is wrong: 'here' is no http or https address" in said
+    assert "a setting of models is wrong: 'here' is not a valid http or https address" in said
     assert "Traceback" not in said

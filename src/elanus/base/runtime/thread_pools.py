@@ -65,7 +65,7 @@ class ThreadPool:
         when POOL_PENDING_MAX calls wait.
         """
         if self._closed or self._pending >= POOL_PENDING_MAX:
-            raise OverloadedError(f"{self._name}: {'closed' if self._closed else 'too many calls wait'}")
+            raise OverloadedError(f"{self._name}: {'closed' if self._closed else 'too many calls are queued'}")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
         self._pending += 1

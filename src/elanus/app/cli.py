@@ -44,6 +44,7 @@ FLAGS = (
     "--connection-age-max",
     *flags.SECURITY,
     "--log-level",
+    "--memory",
 )
 
 SERVE = (

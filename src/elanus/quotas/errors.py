@@ -9,16 +9,6 @@ from elanus.base.errors import Action, ElanusError
 _REJECTED: Final = "request is rejected by grpc RateLimiter middleware, please retry later"
 
 
-class MemoryFullError(ElanusError):
-    """9: the node holds almost all the memory that it may have. Nothing was done. SDKs do not send the call again."""
-
-    code = 9
-    action = Action.RETRY
-
-    def __init__(self) -> None:
-        super().__init__("quota exceeded[reason=memory quota exceeded, please allocate more resources]")
-
-
 class DiskQuotaError(ElanusError):
     """9: a collection holds all that it may. Nothing was done: delete something, or raise its quota."""
 

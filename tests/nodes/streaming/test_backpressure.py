@@ -9,7 +9,7 @@ import pytest
 
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import DiskFullError, ElanusError
-from elanus.quotas.errors import MemoryFullError
+from elanus.base.process.memory_budget import MemoryFullError
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from tests.nodes.node_calls import Client, rows
 

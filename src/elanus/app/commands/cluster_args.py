@@ -12,11 +12,12 @@ SHARED = ("--meta", "--store", "--wal")
 RUN_FLAGS = (
     *SHARED,
     *("--cache", "--host", "--port", "--processes", "--metrics-port", "--peer-host", "--peer-port", "--advertise"),
-    *("--lease", "--connection-age-max", *flags.SECURITY, "--log-level"),
+    *("--lease", "--connection-age-max", *flags.SECURITY, "--log-level", "--memory"),
 )
 UP_FLAGS = (
     *SHARED,
     *("--port", "--processes", "--host", "--lease", "--connection-age-max", *flags.SECURITY, "--log-level"),
+    "--memory",
 )
 
 RUN = (

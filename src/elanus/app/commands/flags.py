@@ -37,6 +37,7 @@ FLAGS: Final[dict[str, Flag]] = {
     "--host": Flag("server.host", "ADDRESS", "address to listen on for Milvus clients"),
     "--port": Flag("server.port", "PORT", "port for Milvus clients; 0 takes a free one"),
     "--processes": Flag("server.processes", "N", "processes that serve on that port; 0: as many as suit the cores"),
+    "--memory": Flag("memory.limit", "SIZE", "memory budget of the server, or of each role, such as 600M or 8G"),
     "--metrics-port": Flag(
         "server.metrics_port", "PORT", "port for /healthz, /livez and /metrics; 0 takes a free one, -1 is off"
     ),

@@ -22,6 +22,7 @@ import msgspec
 from msgspec import Meta
 
 from elanus.app.config.indexes import IndexSettings
+from elanus.app.config.memory import LIMIT_BYTES_MIN, MemorySettings
 from elanus.app.config.models import ModelSettings
 from elanus.app.config.quotas import QuotaSettings
 from elanus.app.config.sections import Section
@@ -360,6 +361,7 @@ class Settings(Section, frozen=True, kw_only=True):
     server: ServerSettings = ServerSettings()
     access: AccessSettings = AccessSettings()
     storage: StorageSettings = StorageSettings()
+    memory: MemorySettings = MemorySettings()
     log: LogSettings = LogSettings()
     segment: SegmentSettings = SegmentSettings()
     compaction: CompactionSettings = CompactionSettings()
@@ -535,6 +537,8 @@ def _check_relations(settings: Settings) -> None:
             f"segment.flush_bytes_max = {segment.flush_bytes_max} is above "
             f"segment.growing_bytes_max = {segment.growing_bytes_max}; it must be at most that"
         )
+    if (memory := settings.memory.given_bytes()) is not None and memory < LIMIT_BYTES_MIN:
+        raise SettingsError(f"memory.limit = {settings.memory.limit} is too small; give at least 200M")
     for name, path in (("server.unix_path", server.unix_path), ("cluster.unix_path", cluster.unix_path)):
         if len(path.encode()) > UNIX_PATH_BYTES_MAX:
             raise SettingsError(f"{name} is longer than {UNIX_PATH_BYTES_MAX} bytes: {path}")

@@ -23,10 +23,13 @@ from elanus.app.prefork.reuse_port import shared_port
 from elanus.app.server.serve import COMPLAINT, Companion, Running, forever, run_and_leave
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
+from elanus.base.limits import MIB
 from elanus.base.runtime.system import available_cores
 
 CORES_MIN: Final = 4
 """From so many on there is by itself one process for every two cores."""
+PROCESS_BYTES_MIN: Final = 512 * MIB
+"""The automatic process count leaves each process at least this much of the memory budget."""
 AUTOMATIC_MAX: Final = 8
 """Every write is applied in every process, so that more of them pay only for who mostly reads."""
 
@@ -78,4 +81,5 @@ def process_count(settings: Settings) -> int:
             raise SettingsError(f"server.processes = {asked}, but {why}: leave it at 1")
         return 1
     cores = available_cores()
-    return asked or (min(int(cores / 2), AUTOMATIC_MAX) if cores >= CORES_MIN else 1)
+    affordable = max(1, settings.memory.limit_bytes() // PROCESS_BYTES_MIN)
+    return asked or (min(int(cores / 2), AUTOMATIC_MAX, affordable) if cores >= CORES_MIN else 1)

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from typing import Final, NoReturn
 
 from elanus.app.server.serve import COMPLAINT, EXIT_CUT, EXIT_FAILED, SAME_SIGNAL_S, leave
+from elanus.base.process.memory_usage import ProcessTable
 from elanus.base.process.parent_death import end_with_parent
 from elanus.index.scan.faiss_kernels import library
 from elanus.wire.proto.messages import messages
@@ -65,6 +66,7 @@ class ProcessKeeper:
         self._need_first = need_first
         self._ends_with_input = ends_with_input
         self._processes: list[KeptProcess] = []
+        self._table = ProcessTable()
         self._reading, self._writing = os.pipe()
         os.set_blocking(self._reading, False)
         self._stopped_s = 0.0
@@ -92,6 +94,7 @@ class ProcessKeeper:
         heard = [woken, self._reading, *([sys.stdin.fileno()] if self._ends_with_input else [])]
         while self._are_there() or not self._stopped_s:
             self._start_due()
+            self._table.publish([process.pid for process in self._processes])
             ready, _, _ = select.select(heard, [], [], self._until_due_s())
             if woken in ready:
                 os.read(woken, PIPE_BYTES)
@@ -129,6 +132,7 @@ class ProcessKeeper:
         if pid:
             return pid
         try:
+            ProcessTable.joined = self._table
             os.setsid()
             tie()
             signal.set_wakeup_fd(-1)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections.abc import Coroutine
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -18,6 +19,8 @@ from elanus.app.server.metrics import ServerMetrics
 from elanus.base.errors import Action, ElanusError, InvariantError
 from elanus.base.jit import Announcement
 from elanus.base.process.malloc_tuning import keep_heap_small
+from elanus.base.process.memory_budget import MemoryBudget
+from elanus.base.process.memory_usage import server_memory_bytes
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TURN_S, take_turns
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
@@ -37,13 +40,15 @@ class Host:
         self.building_threads = settings.index.build_threads or available_cores()
         LONG_WORK.spared_cores = settings.index.spared_cores
         take_turns(SHORT_TURN_S)  # and with this thread those that it starts, but for the background's
-        self.runtime: RealRuntime = real_runtime(
+        runtime = real_runtime(
             self.on_failure,
             on_fault=self.on_fault,
             cores=self.serving_threads,
             initialize_serving=initialize_thread,
             initialize_background=partial(take_turns, 0),
         )
+        memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
+        self.runtime: RealRuntime = replace(runtime, memory=memory)
         level = Level[settings.logging.level.upper()]
         self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
         self.metrics = ServerMetrics(lambda: self.fault())
@@ -73,6 +78,7 @@ class Host:
         """Told a few times a second how late the event loop came."""
         self.metrics.loop_delayed(late_s)
         LONG_WORK.look(self.metrics.read_count)
+        self.runtime.memory.relieve()
 
     # --- certificates -----------------------------------------------------------------------------------------------
     def certificate_ends(self, setting: str, at_ms: int) -> None:

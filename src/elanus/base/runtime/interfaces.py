@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
+
+from elanus.base.process.memory_budget import MemoryBudget
 
 T = TypeVar("T")
 
@@ -222,3 +224,4 @@ class Runtime:
     tasks: Tasks
     compute: Compute
     files: Files
+    memory: MemoryBudget = field(default_factory=MemoryBudget)

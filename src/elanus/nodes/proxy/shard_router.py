@@ -28,6 +28,7 @@ from elanus.base.errors import (
     ReplyLostError,
     UnavailableError,
 )
+from elanus.base.process.memory_budget import MemoryFullError
 from elanus.base.runtime.interfaces import Clock
 from elanus.model.errors import (
     ChannelNotAvailableError,
@@ -48,7 +49,6 @@ from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
 from elanus.nodes.protocols.transport import NotOfferedError
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry, UnknownPartitionNameError
-from elanus.quotas.errors import MemoryFullError
 
 T = TypeVar("T")
 

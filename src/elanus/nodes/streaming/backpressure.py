@@ -7,8 +7,8 @@ from typing import Final
 
 from elanus.base.errors import DiskFullError, ElanusError
 from elanus.base.limits import MIB
+from elanus.base.process.memory_budget import MemoryFullError
 from elanus.nodes.streaming.flush import Storage
-from elanus.quotas.errors import MemoryFullError
 
 LOOK_S: Final = 0.5
 """What is known of the memory is at most so old."""

@@ -1,0 +1,50 @@
+"""Measures the anonymous memory (`RssAnon`) of a server: of this process, or of all processes in its pool.
+
+File-backed pages are not counted, because the OS can reclaim them. Pages that forked processes still share are counted
+once per process, which errs on the safe side.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import ClassVar, Final
+
+POOL_PROCESSES_MAX: Final = 256
+
+
+class ProcessTable:
+    """The ids of the processes that share one memory budget. The parent creates it before it forks them and keeps it
+    current; they see it through shared memory."""
+
+    joined: ClassVar[ProcessTable | None] = None
+    """The table of the pool that this process belongs to."""
+
+    def __init__(self) -> None:
+        self._pids = memoryview(mmap.mmap(-1, 4 * POOL_PROCESSES_MAX)).cast("i")
+
+    def publish(self, pids: Sequence[int]) -> None:
+        """Record the process in each slot; 0 for a slot whose process is not running."""
+        for slot, pid in enumerate(pids):
+            self._pids[slot] = pid
+
+    def pids(self) -> set[int]:
+        """Return the ids of the running processes."""
+        return set(self._pids.tolist()) - {0}
+
+
+def anonymous_bytes(pid: int) -> int:
+    """Return the anonymous memory of a process; 0 if it has ended or the OS does not report it."""
+    try:
+        _, resident, file_backed, *_ = Path(f"/proc/{pid}/statm").read_bytes().split()
+    except (OSError, ValueError):
+        return 0
+    return (int(resident) - int(file_backed)) * mmap.PAGESIZE
+
+
+def server_memory_bytes() -> int:
+    """Return the anonymous memory of this process and of the others in its pool."""
+    others = set() if ProcessTable.joined is None else ProcessTable.joined.pids()
+    return sum(map(anonymous_bytes, others | {os.getpid()}))

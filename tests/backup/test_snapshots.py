@@ -195,5 +195,5 @@ def test_an_export_goes_on_after_a_crash() -> None:
 
 
 def test_whatever_stands_in_a_foreign_file_is_its_own_fault() -> None:
-    with pytest.raises(BadParameterError, match="a bundle does not fit together"), blaming("a bundle"):
+    with pytest.raises(BadParameterError, match="a bundle is inconsistent"), blaming("a bundle"):
         np.uint64(-5)  # a time of a deletion, say

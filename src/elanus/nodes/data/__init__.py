@@ -1,1 +1,1 @@
-"""The data node: compaction and index building, one task at a time, new files only."""
+"""The data node: runs compactions, index builds and imports. It only ever writes new files."""

@@ -1,9 +1,9 @@
-"""Import at a data node: the rows of files become sealed segments that nobody sees yet.
+"""Bulk import on a data node: turns the rows of files into sealed segments that are not yet visible.
 
-A piece of a file is read, checked as the rows of an insert are, completed by the schema's functions, and dealt out to
-shards and partitions. What has come for each waits in memory until together it is as much as a segment may hold; then
-the largest share becomes a segment. Two take turns at this: while one has its segment written, the other reads and
-prepares the next, so that the disk never waits. So memory is bounded by the size of segments, whatever the files'.
+Each chunk of a file is read, validated like an insert, completed by the schema's functions, and distributed to shards
+and partitions. Rows are buffered per shard and partition until the total reaches the segment size; the largest buffer
+then becomes a segment. Two workers alternate, one writing its segment while the other reads and prepares the next,
+which keeps the disk busy. Memory use is thus bounded by the segment size, regardless of file size.
 """
 
 from __future__ import annotations
@@ -44,19 +44,18 @@ from elanus.segment.merge import OrderedRows
 from elanus.segment.pk_index import sort_order
 
 BUFFER_BYTES_MAX: Final = 512 * MIB
-"""Rows that wait for their segments; where there is little memory, one of `MEMORY_PARTS` of it."""
+"""Limit on buffered rows; at most 1/`MEMORY_PARTS` of the process's memory."""
 MEMORY_PARTS: Final = 12
 COPIES: Final = 3.5
-"""Memory for each byte of a segment: one that is written, the rows of the next, their copy in order, and what is sorted
-meanwhile."""
+"""Memory per byte of segment: the segment being written, the next one's rows, their sorted copy, and sort space."""
 PIECES_BYTES: Final = 128 * MIB
-"""What reading and checking pieces takes, for each thread that does it."""
+"""Memory that each reader thread needs to read and validate chunks."""
 ShardPartition = tuple[int, int]
-"""A shard's number and a partition."""
+"""(shard number, partition id)."""
 
 
 class Importer:
-    """See the module's head."""
+    """Runs a data node's import tasks within its memory budget."""
 
     def __init__(
         self,
@@ -67,17 +66,17 @@ class Importer:
         memory_bytes_max: int,
         threads: int,
     ) -> None:
-        """`memory_bytes_max`: of the process; 0 where nobody knows."""
+        """`memory_bytes_max` is the process's memory limit, or 0 if unknown."""
         self._runtime = runtime
         self._objects = objects
         self._services = services
         self._memory = memory
         self._buffer_bytes = min(BUFFER_BYTES_MAX, memory_bytes_max // MEMORY_PARTS or BUFFER_BYTES_MAX)
-        # Together they have no more memory than the rows that wait.
+        # Together the readers use no more memory than the row buffer.
         self._readers = max(1, min(threads, READERS_MAX, self._buffer_bytes // PIECES_BYTES))
 
     async def survey(self, files: Sequence[str]) -> ImportSurvey:
-        """What the files hold at most. ImportFailedError when one is missing or is not what its name says."""
+        """Return the files' size and maximum row count. Raises ImportFailedError if one is missing or malformed."""
         mapped = await self._mapped(files)
         rows = await self._runtime.compute.run_io(row_count_max, mapped)
         return ImportSurvey(sum(map(len, mapped.values())), rows)
@@ -87,7 +86,7 @@ class Importer:
         for name in files:
             key = paths.imported(name)
             if key is None:
-                raise ImportFailedError(f"{name} cannot be the name of a file to import")
+                raise ImportFailedError(f"{name} is not a valid name for an import file")
             try:
                 found[name] = await self._objects.map(key)
             except ObjectNotFoundError:
@@ -95,7 +94,7 @@ class Importer:
         return found
 
     async def take_in(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
-        """The segments of all rows of the task's files. ImportFailedError names what is wrong with a row."""
+        """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
         async with self._memory.promised(int(COPIES * buffer_bytes) + self._readers * PIECES_BYTES):
             files = await self._mapped(task.files)
@@ -107,20 +106,19 @@ class Importer:
 
 
 class _Waiting:
-    """Rows that wait for their segment."""
+    """Buffered rows of one shard and partition."""
 
     def __init__(self) -> None:
         self.batches: list[Batch] = []
         self.size_bytes = 0
 
     def add(self, batch: Batch) -> None:
-        """After those that are there."""
         self.batches.append(batch)
         self.size_bytes += batch.nbytes
 
 
 class _Intake:
-    """One task under way."""
+    """The state of one running import task."""
 
     def __init__(self, runtime: Runtime, objects: ObjectStore, services: Services, task: ImportTask) -> None:
         self._runtime = runtime
@@ -138,7 +136,7 @@ class _Intake:
     async def run(
         self, files: Mapping[str, memoryview], buffer_bytes: int, threads: int
     ) -> tuple[ImportedSegment, ...]:
-        """All rows into segments."""
+        """Write all rows into segments."""
         options = self._task.options
         form = CsvFormat(options.get("sep", ","), options.get("nullkey", ""))
         pieces = pieces_of(self._task.schema, files, form, threads)
@@ -146,7 +144,7 @@ class _Intake:
         return tuple(self._segments)
 
     async def _take_turns(self, pieces: Iterator[FilePiece], buffer_bytes: int) -> None:
-        """Read, and make a segment of it, until nothing is left."""
+        """Alternate between filling the buffer and writing a segment until no rows are left."""
         try:
             while True:
                 async with self._filling:
@@ -159,11 +157,11 @@ class _Intake:
                     batches = self._waiting.pop(largest).batches
                 await self._seal(largest, batches)
         except BaseException:
-            self._has_failed = True  # so that the other one ends, too
+            self._has_failed = True  # stops the other worker too
             raise
 
     async def _fill(self, pieces: Iterator[FilePiece], buffer_bytes: int) -> None:
-        """Read until so much waits, or to the end."""
+        """Read until `buffer_bytes` are buffered or the input ends."""
         while sum(one.size_bytes for one in self._waiting.values()) < buffer_bytes:
             batch = await self._runtime.compute.run_background(self._next_batch, pieces)
             if batch is None:
@@ -172,7 +170,7 @@ class _Intake:
             await self._runtime.compute.run_background(self._deal_out, whole)
 
     def _next_batch(self, pieces: Iterator[FilePiece]) -> Batch | None:
-        """The next rows, as an insert would hold them; None after the last."""
+        """Return the next validated batch, or None at the end."""
         piece = next(pieces, None)
         if piece is None:
             return None
@@ -195,11 +193,11 @@ class _Intake:
         first = self._next_id
         self._next_id += count
         if self._next_id > self._end_id:
-            raise ImportFailedError(f"{', '.join(self._task.files)}: there are more rows than the file said")
+            raise ImportFailedError(f"{', '.join(self._task.files)}: there are more rows than the file declares")
         return as_keys(self._rules.primary, Column(np.arange(first, first + count)))
 
     def _deal_out(self, batch: Batch) -> None:
-        """Let each row wait for the segment of its shard and partition."""
+        """Add each row to the buffer of its shard and partition."""
         task, count = self._task, len(self._task.shards)
         shards = shards_of(batch.columns[self._rules.primary.field_id], count)
         partitions = np.full(batch.row_count, task.partition_ids[0], np.int64)
@@ -216,7 +214,7 @@ class _Intake:
             self._waiting[share].add(batch.take(rows))
 
     async def _seal(self, share: ShardPartition, batches: list[Batch]) -> None:
-        """Make a segment of these rows, which are taken out of the list."""
+        """Write these rows as a segment, and empty `batches`."""
         shard = self._task.shards[share[0]]
         self._end_id -= 1
         place = SegmentPlace(
@@ -224,15 +222,14 @@ class _Intake:
         )
         primary = self._rules.primary.field_id
         data = await self._runtime.compute.run_background(sorted_rows, batches, primary, shard.timestamp)
-        batches.clear()  # what was copied takes memory no longer
+        batches.clear()  # free the originals after copying
         entry = await write_segment(self._runtime, self._objects, data, self._task.schema, place)
         if kind_of(self._task.files) in USED_IN_PLACE:
             await self._check_written(entry)
         self._segments.append(ImportedSegment(shard.vchannel, entry))
 
     async def _check_written(self, entry: SegmentEntry) -> None:
-        """ImportFailedError if somebody changed the files, which lie in a folder, after the checksums of their vectors
-        were taken."""
+        """Raise ImportFailedError if a local input file changed after its vectors' checksums were computed."""
         try:
             for file in entry.vectors.values():
                 if self._objects.local_path(file.key) is not None:
@@ -242,7 +239,7 @@ class _Intake:
 
 
 def sorted_rows(batches: Sequence[Batch], primary_id: int, timestamp: int) -> SegmentData:
-    """The rows by key, all of one timestamp, none deleted."""
+    """Return the rows sorted by primary key, all with one timestamp and none deleted."""
     order = sort_order(concatenate([batch.columns[primary_id] for batch in batches]).values)
     timestamps = np.full(len(order), timestamp, np.uint64)
     return OrderedRows([batch.columns for batch in batches], order, timestamps, never(len(order))).copied()

@@ -1,4 +1,4 @@
-"""Memory for a data node's tasks: one that does not fit now waits, so that none ends the process."""
+"""Memory admission for data node tasks: a task that does not fit waits, so that it cannot cause an OOM kill."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Clock
 
 SHARE_MAX: Final = 0.8
-"""Of the memory that the process may use: what tasks leave is for searches and writes."""
+"""Share of the process's memory limit up to which tasks are admitted; the rest is for searches and writes."""
 LOOK_S: Final = 1.0
 PATIENCE_S: Final = 60.0
-"""So long a large task waits for what others than tasks hold, such as growing rows, to become less."""
+"""How long a large task waits for other memory use, such as growing rows, to shrink."""
 LARGE_SHARE: Final = 1 / 16
-"""Of the same: a smaller task is never refused, so that what goes in parts does not go in ever smaller ones."""
+"""Tasks below this share of the limit are never rejected, so that splitting does not continue indefinitely."""
 
 
 class TaskMemory:
-    """See the module's head."""
+    """Reserves memory for tasks."""
 
     def __init__(self, clock: Clock, share: Callable[[], float], bytes_max: int) -> None:
-        """`share`: how much of `bytes_max` the process holds now; `bytes_max` 0: nobody knows, and nothing waits."""
+        """`share` returns the fraction of `bytes_max` in use. If `bytes_max` is 0 (unknown), tasks never wait."""
         self._clock = clock
         self._share = share
         self._bytes_max = bytes_max
@@ -31,8 +31,7 @@ class TaskMemory:
 
     @asynccontextmanager
     async def promised(self, size_bytes: int) -> AsyncIterator[None]:
-        """Wait until a task that takes so much has room, and keep it free meanwhile. TooLargeError if a large one finds
-        none."""
+        """Wait for `size_bytes` of free memory and reserve it. Raises TooLargeError if a large task does not fit."""
         waited_s = 0.0
         is_large = size_bytes > LARGE_SHARE * self._bytes_max
         while self._bytes_max and size_bytes + self._promised > self._free():

@@ -1,9 +1,9 @@
 """The data node.
 
-Stateless: a task names its inputs, reads them from the object store, writes files under names that contain the task's
-token, and answers with their entries. Nothing it writes is visible until the coordinator commits it; what a killed or
-superseded task wrote is garbage that no manifest names. One long task and one short one run at a time
-(`nodes/task_cost.py`), on the background pool, and only with room in memory (`memory.py`).
+It is stateless: a task names its inputs, reads them from the object store, writes files whose names contain the task's
+token, and returns their entries. Nothing is visible until the coordinator commits it; the output of a killed or
+superseded task is unreferenced garbage. One long and one short task run at a time (`nodes/task_cost.py`), on the
+background pool, and only when they fit in memory (`memory.py`).
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from elanus.segment.sealed import SealedSegment
 
 
 class DataNode:
-    """See the module's head; implements `contracts.Data`."""
+    """Implements `contracts.Data`."""
 
     def __init__(
         self,
@@ -60,8 +60,10 @@ class DataNode:
         memory_bytes_max: int = 0,
         services: Services | None = None,
     ) -> None:
-        """`memory_share`: how much of `memory_bytes_max` the process holds; 0 for no limit. `services`: for functions
-        of rows that are imported or merged."""
+        """`memory_share` returns the fraction of `memory_bytes_max` (0: no limit) in use.
+
+        `services` runs the schema's functions on imported and merged rows.
+        """
         self._runtime = runtime
         self._services = services or Services(runtime)
         self._objects = objects
@@ -104,7 +106,7 @@ class DataNode:
     async def _vector_parts(
         self, task: BuildTask, field: FieldSchema, resolved: ResolvedIndex, *, in_place: bool
     ) -> tuple[Sequence[memoryview], bool]:
-        """The file, and whether some of the vectors are null."""
+        """Build a vector index. Return the file's parts and whether any vector is null."""
         file = task.entry.vectors[field.field_id]
         vectors: Values | MultiVectors
         if in_place:
@@ -117,19 +119,19 @@ class DataNode:
         return parts, given is not None
 
     async def _own_vectors(self, file: FileRef) -> tuple[OwnVectors, Mask | None]:
-        """And which of them are given. They are in memory once, and leave it as part of the index."""
+        """Read vectors into a private buffer that becomes part of the index. Return them and their validity mask."""
         own = await read_own(self._runtime, self._objects, file)
         column = open_vectors(own.data, file.key)
         return _own_part(own, np.asarray(column.values)), column.valid
 
     async def _stored_vectors(self, file: FileRef, field: FieldSchema) -> tuple[Values | MultiVectors, Mask | None]:
-        """And which of them are given."""
+        """Map the stored vectors. Return them and their validity mask."""
         data = await map_verified(self._runtime, self._objects, file)
         column = open_vectors(data, file.key)
         return _indexable(column.values, field), column.valid
 
     async def _scalar_parts(self, task: BuildTask, field: FieldSchema) -> Sequence[memoryview]:
-        if counting_part(task.schema, field) is not None:  # other files may tell what it holds
+        if counting_part(task.schema, field) is not None:  # its values may depend on other files
             segment = await open_segment(self._runtime, self._objects, task.entry, task.schema)
             return await self._runtime.compute.run_background(
                 lambda: build_scalar(task.definition, field, segment.column(field.field_id))
@@ -176,7 +178,7 @@ class DataNode:
     async def _write(
         self, task: CompactTask, merged: OrderedRows, partition_id: int, through: Position
     ) -> tuple[SegmentEntry, ...]:
-        """One segment after the other, so that only one is in memory."""
+        """Write the output segments one at a time, so that only one is in memory."""
         shares: Sequence[Share] = [Share()]
         if len(task.output_ids) > 1 or task.clustered_by:
             shares = await self._runtime.compute.run_background(shares_of, task, merged)
@@ -195,7 +197,7 @@ class DataNode:
         return tuple(entries)
 
     async def _open_input(self, task: CompactTask, segment_id: int) -> SealedSegment:
-        """An input with every delete of the task's manifest folded in."""
+        """Open an input segment with all deletes of the task's manifest applied."""
         entry = task.manifest.segment(segment_id)
         check(entry is not None, f"segment {segment_id} is not in the task's manifest")
         assert entry is not None
@@ -206,24 +208,24 @@ class DataNode:
 
 
 def _lacks_outputs(entry: SegmentEntry, schema: CollectionSchema) -> bool:
-    """Whether functions have yet to fill fields in some rows, of which they may read every field."""
+    """Return whether function outputs must be backfilled in some rows; the functions may read any field."""
     outputs = (field.field_id for field in schema.fields if field.is_function_output)
     return bool(entry.unfilled) or any(field_id not in entry.vectors for field_id in outputs)
 
 
 def builds_in_place(index_type: str) -> bool:
-    """Whether a build of that type takes `OwnVectors`; types of other packages need not say."""
+    """Return whether this index type's build accepts `OwnVectors`. Plug-in types need not declare it."""
     return bool(getattr(find_index_type(index_type), "builds_in_place", False))
 
 
 def _own_part(own: Bytes, values: npt.NDArray[np.float32]) -> OwnVectors:
-    """The same numbers, which lie in `own`, to be written to."""
+    """Return a writable view of `values`, which lie within `own`."""
     start = values.ctypes.data - own.ctypes.data
     return own[start : start + values.nbytes].view(np.float32).reshape(values.shape).view(OwnVectors)
 
 
 def _indexable(values: Values, field: FieldSchema) -> Values | MultiVectors:
-    """Vectors as builds take them: dense ones float32 and C-contiguous, others as they are stored."""
+    """Return vectors in the form that builds need: C-contiguous float32 if dense, otherwise as stored."""
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         return MultiVectors(values, field.dimension, field.element_nullable)
     return as_float32(np.asarray(values)) if field.data_type in DENSE_TYPES else values

@@ -1,8 +1,7 @@
-"""How the rows of a compaction are dealt out over its new segments: neighbours by their key, or by the field by which a
-clustering compaction puts them in order.
+"""Range-partitions a compaction's rows into its output segments, by primary key or by clustering key.
 
-Vectors are ordered by the cells that the task names. Where it names none, as segments that are in order are rewritten,
-the new ones stay in the cells of the old ones.
+Vectors are ordered by the task's cells. If the task has none, as when already clustered segments are rewritten, the
+outputs keep the cell range of the inputs.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from elanus.segment.merge import OrderedRows, dealt_out
 
 
 class Span(NamedTuple):
-    """Cells in which rows lie, the first and the last."""
+    """An inclusive range of cells in one cell order."""
 
     order_id: int
     first_cell: int
@@ -30,13 +29,13 @@ class Span(NamedTuple):
 
 
 class Share(NamedTuple):
-    """The rows of one new segment: their places (None: all), and the cells of their vectors."""
+    """The rows of one output segment: their positions (None: all) and the cell range of their vectors."""
 
     places: Rows | None = None
     span: Span | None = None
 
     def noted(self, entry: SegmentEntry, clustered_by: int) -> SegmentEntry:
-        """The segment that was made of them."""
+        """Return the segment's entry with its clustering metadata added."""
         regions = entry.regions
         if self.span is not None:
             region = msgspec.structs.replace(regions.get(clustered_by, Region()), **self.span._asdict())
@@ -45,7 +44,7 @@ class Share(NamedTuple):
 
 
 def shares_of(task: CompactTask, merged: OrderedRows) -> list[Share]:
-    """One for each new segment; fewer where there are fewer rows."""
+    """Return one share per output segment, or fewer if there are too few rows."""
     count = len(task.output_ids)
     key = task.schema.field_by_id(task.clustered_by) or task.schema.primary
     if key.data_type.is_vector:
@@ -69,7 +68,7 @@ def _by_vectors(task: CompactTask, merged: OrderedRows, key: FieldSchema) -> lis
 
 
 def _common(regions: Sequence[Region]) -> Span | None:
-    """The cells of all, where they are of one order."""
+    """Return the span that covers all regions, or None unless they share one cell order."""
     orders = {region.order_id for region in regions}
     if len(orders) > 1 or 0 in orders:
         return None

@@ -1,10 +1,10 @@
-"""What a server offers to backups and restores; those of single roles are parts of `contracts`.
+"""The backup and restore RPCs. The per-role protocols here are mixed into those in `contracts`.
 
-A backup takes a moment, reads its files piece by piece, and lets it go. A restore says what is to come, brings files,
-and has everything made of them at once. Both are kept alive by what is asked for: what nobody has asked for in
-`KEPT_S` is let go, and files that were brought for nothing are deleted.
+A backup captures a backup point, reads its files in chunks, and releases it. A restore announces its collections,
+uploads their files, and commits them atomically. Each call keeps its operation alive; one that is idle for `KEPT_S`
+expires, and its uploaded files are deleted.
 
-Every call may be made again when its answer was lost.
+Every call may be retried after a lost reply.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ from elanus.nodes.protocols.call_traits import Effect, call, repeatable
 
 KEPT_S: Final = 600.0
 PIECE_BYTES_MAX: Final = 32 * MIB
-"""Of a file in one call."""
+"""Maximum bytes of a file per call."""
 
 
 class LetGoError(ElanusError):
-    """Nobody has asked for it in time, or it was ended: begin again."""
+    """The backup or restore has expired or was ended; the caller must start again."""
 
     code = 5
     action = Action.FIX_REQUEST
 
 
 class KeptMoment(msgspec.Struct, frozen=True):
-    """`file` holds the moment (`meta.moments`)."""
+    """A pinned backup point. `file` is its manifest (`meta.backup_manifest`)."""
 
     moment_id: int
     file: FileRef
 
 
 class PieceRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes of a file that a moment names, or of the moment's own."""
+    """A byte range of a backup point's manifest or of a file that it references."""
 
     moment_id: int
     key: str
@@ -48,7 +48,7 @@ class PieceRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NewCollection(msgspec.Struct, frozen=True, kw_only=True):
-    """A collection that is to come, by a name that must be free."""
+    """A collection to be restored, under a name that must be unused."""
 
     database: str
     name: str
@@ -56,21 +56,24 @@ class NewCollection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RestoreRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """`id_count`: ids needed for partitions, segments and indexes."""
+    """Announces a restore. `id_count` is the number of ids needed for partitions, segments and indexes."""
 
     collections: tuple[NewCollection, ...]
     id_count: int
 
 
 class RestorePlace(msgspec.Struct, frozen=True):
-    """Where files of a collection to come belong."""
+    """The id and channels reserved for a restored collection, which determine its file keys."""
 
     collection_id: int
     vchannels: tuple[str, ...]
 
 
 class RestoreDraft(msgspec.Struct, frozen=True, kw_only=True):
-    """`places` in the order of the request; `first_id`: of those asked for; `token`: for the names of files."""
+    """The reservation for a restore.
+
+    `places` is in request order, `first_id` is the first of the requested ids, and `token` goes into file names.
+    """
 
     restore_id: int
     places: tuple[RestorePlace, ...]
@@ -86,8 +89,7 @@ class NewPart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NewFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A file of a collection to come: parts that were sent, one after another, then `data`. `file` says what it has to
-    be."""
+    """A file to upload: the previously sent `parts` in order, then `data`. It must match `file`."""
 
     restore_id: int
     file: FileRef
@@ -96,39 +98,44 @@ class NewFile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Restoration(msgspec.Struct, frozen=True, kw_only=True):
-    """What is to be made: a moment whose collections have the ids and channels of the draft, and name the files that
-    were brought. Users, roles and grants come along where the moment has them."""
+    """A restore to commit.
+
+    `moment` is a backup manifest whose collections use the draft's ids and channels and reference the uploaded files.
+    Users, roles and grants are restored if it has them.
+    """
 
     restore_id: int
     moment: Moment
 
 
 class MomentSharing(Protocol):
-    """A streaming node's part."""
+    """The streaming node's backup calls."""
 
     @repeatable
     async def pass_timestamp(self, pchannel: str, timestamp: int) -> int:
-        """Give only higher timestamps to records of the channel from now on. When this returns, all others are applied;
-        the answer is the highest that was given, or will never be."""
+        """Make the channel assign only higher timestamps from now on.
+
+        On return, all earlier records are applied. Returns the highest timestamp that was assigned or skipped.
+        """
         ...
 
 
 class BackupKeeping(Protocol):
-    """The coordinator's part."""
+    """The coordinator's backup and restore calls."""
 
     @call(Effect.SAME, lasts=True)
     async def take_moment(self) -> KeptMoment:
-        """All that was acknowledged before the call, and nothing that was written after its answer."""
+        """Capture a backup point with every write acknowledged before the call, and none written after it returns."""
         ...
 
     @repeatable
     async def keep_moment(self, moment_id: int) -> None:
-        """Somebody still needs it. LetGoError."""
+        """Renew a backup point's pin. Raises LetGoError if it has expired."""
         ...
 
     @repeatable
     async def end_moment(self, moment_id: int) -> None:
-        """Nobody needs it any more."""
+        """Release a backup point."""
         ...
 
     @repeatable
@@ -136,34 +143,34 @@ class BackupKeeping(Protocol):
 
     @repeatable
     async def keep_restore(self, restore_id: int) -> tuple[int, ...]:
-        """Somebody is still at it; the collections that are to come. LetGoError."""
+        """Renew a restore's pin and return its collection ids. Raises LetGoError if it has expired."""
         ...
 
     @repeatable
     async def end_restore(self, restore_id: int) -> None:
-        """Give it up. Nothing is undone of one that has finished."""
+        """Abort a restore. Has no effect on one that has finished."""
         ...
 
     @call(Effect.SAME, lasts=True)
     async def finish_restore(self, request: Restoration) -> None:
-        """Make all of it, or nothing."""
+        """Commit the restore atomically."""
         ...
 
 
 class Backups(BackupKeeping, Protocol):
-    """All of it, as a proxy offers it."""
+    """The complete backup API, as a proxy serves it."""
 
     @call(Effect.NOTHING)
     async def read_piece(self, request: PieceRequest) -> bytes:
-        """At most `PIECE_BYTES_MAX` bytes; fewer at the file's end. LetGoError."""
+        """Read up to `PIECE_BYTES_MAX` bytes, fewer at the end of the file. Raises LetGoError after expiry."""
         ...
 
     @repeatable
     async def write_part(self, request: NewPart) -> str:
-        """The part's name."""
+        """Upload a part and return its name."""
         ...
 
     @repeatable
     async def write_file(self, request: NewFile) -> None:
-        """Durable on return. LetGoError, BadParameterError when the bytes are not those of the file."""
+        """Store a file durably. Raises LetGoError after expiry, BadParameterError if the bytes do not match `file`."""
         ...

@@ -1,6 +1,6 @@
-"""Decorators that say, in `nodes.contracts`, whether a call may be repeated, lasts long or answers much.
+"""Decorators that declare whether an RPC in `contracts` is idempotent, long-running or has a large reply.
 
-Transports, retries and time limits read them from there, so that they need no lists of calls of their own.
+Transports, retries and timeouts read these traits, so they need no call lists of their own.
 """
 
 from __future__ import annotations
@@ -14,23 +14,28 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Effect(Enum):
-    """What happens when a call is made a second time, because the answer to the first was lost."""
+    """The effect of retrying a call whose reply was lost."""
 
     NOTHING = auto()
-    """The call only reads: it may be repeated, and it is cancelled when its caller is gone."""
+    """Read-only: may be retried, and is cancelled when its caller disconnects."""
     SAME = auto()
-    """The outcome is the same as of one call: it may be repeated."""
+    """Idempotent: may be retried."""
     REFUSED = auto()
-    """The second call may be refused, or undo what others did in between: it is not repeated, and a caller without an
-    answer has to find out what happened."""
+    """A retry may be rejected, or undo other changes made in between.
+
+    Not retried; the caller must check the outcome.
+    """
     MORE = auto()
-    """It is done twice, as an insert is: it must never be sent again."""
+    """A retry applies it twice, as with an insert. Must never be resent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Traits:
-    """`lasts`: the call may take hours, and gets a time limit to match. `spills`: its answer may be too large for one
-    message. `has_substitute`: the caller has an older answer to go on with, and so is told soon of a failure."""
+    """The properties of an RPC.
+
+    `lasts`: it may take hours and gets a matching timeout. `spills`: its reply may exceed one message.
+    `has_substitute`: the caller can fall back on an older result, so the call fails fast.
+    """
 
     effect: Effect = Effect.REFUSED
     lasts: bool = False
@@ -39,12 +44,12 @@ class Traits:
 
     @property
     def reads(self) -> bool:
-        """Whether it changes nothing."""
+        """Whether the call is read-only."""
         return self.effect is Effect.NOTHING
 
     @property
     def is_repeatable(self) -> bool:
-        """Whether it may be made again when its answer was lost."""
+        """Whether the call may be retried after a lost reply."""
         return self.effect in (Effect.NOTHING, Effect.SAME)
 
 
@@ -54,7 +59,7 @@ _ATTRIBUTE: Final = "__call_traits__"
 def call(
     effect: Effect, *, lasts: bool = False, spills: bool = False, has_substitute: bool = False
 ) -> Callable[[F], F]:
-    """Gives the method below these traits."""
+    """Return a decorator that attaches these traits to a method."""
     traits = Traits(effect, lasts, spills, has_substitute)
 
     def said(method: F) -> F:
@@ -69,6 +74,6 @@ repeatable: Final = call(Effect.SAME)
 
 
 def traits_of(method: Any) -> Traits:
-    """The traits of a method of a protocol; the defaults where it has none."""
+    """Return a protocol method's traits, or the defaults if it declares none."""
     found: Traits = getattr(method, _ATTRIBUTE, Traits())
     return found

@@ -1,18 +1,18 @@
-"""Carries everything that crosses a role's border as bytes, and back as the same value of the same type.
+"""Serializes every value that crosses an RPC boundary, preserving its exact type.
 
-The contracts' annotations are the schema: for each type a pair of functions is made once, which walk its structure (not
-its rows) to a tree that MessagePack holds. What MessagePack knows by itself, structs of plain values, stays as it is in
-the tree and is only checked. Arrays travel as raw memory and Arrow columns as IPC streams, both read in
-place on arrival, where nobody may write to them. Structs are maps by field name. A field that is missing has its
-default, so that one can be added, and most that are at theirs are not sent: a default stays what it is. Of unions the
-member's number is sent.
+The annotations in `contracts` are the schema. For each type, a pair of functions is built once that converts its
+structure (not its rows) to and from a MessagePack tree. Values that MessagePack handles natively, such as structs of
+plain values, are only type-checked. NumPy arrays travel as raw memory and Arrow columns as IPC streams; both are read
+in place on arrival and are read-only. Structs are maps keyed by field name. A missing field takes its default, so
+fields can be added. Most fields at their default are omitted, so a default must never change. A union sends its
+member's index.
 
-Strict: a value that is not what its annotation says fails here, at the sender, with `InvariantError`. That is what
-running a composition through `through_codec` is for: whatever only works because caller and callee share memory (a
-NumPy integer, a list for a tuple, a live object, writing into an argument) is found.
+Encoding is strict: a value that does not match its annotation raises `InvariantError` at the sender. Running roles
+behind `through_codec` therefore exposes anything that works only because caller and callee share memory: a NumPy
+integer, a list in place of a tuple, a live object, or a mutated argument.
 
-Errors cross as their class names, most special first, and their message; the receiver rebuilds the first class it knows
-without calling its constructor.
+An error is sent as its class names, most specific first, and its message. The receiver rebuilds the first class that it
+knows, without calling its constructor.
 """
 
 from __future__ import annotations
@@ -47,10 +47,11 @@ _CODE_DTYPES: Final = {code: dtype for dtype, code in _DTYPE_CODES.items()}
 
 
 class _Pair(NamedTuple):
-    """How values of one type become a MessagePack tree, and back. `pack` also checks.
+    """Converts values of one type to and from a MessagePack tree. `pack` also validates.
 
-    `is_plain`: MessagePack knows such values itself, and `pack` only checks and gives them back. `is_leaf`: there is
-    nothing to check but that the exact type is one of `kinds`."""
+    `is_plain`: MessagePack handles the values natively, so `pack` returns them unchanged. `is_leaf`: the only check
+    needed is that the exact type is in `kinds`.
+    """
 
     pack: Callable[[Any], Any]
     unpack: Callable[[Any], Any]
@@ -60,27 +61,27 @@ class _Pair(NamedTuple):
 
 
 def encode(value: object) -> bytes:
-    """The bytes of a value, by its own class. InvariantError names what cannot be carried."""
+    """Encode a value as its own class. Raises InvariantError if part of it cannot be serialized."""
     return encode_as(value, type(value))
 
 
 def encode_as(value: object, kind: Any) -> bytes:
-    """The bytes of a value that is annotated as `kind`."""
+    """Encode a value whose annotation is `kind`."""
     return msgspec.msgpack.encode(_pair(kind).pack(value))
 
 
 def decode(data: bytes | memoryview, kind: type[T]) -> T:
-    """The inverse of `encode`; arrays view `data`, which must stay unchanged."""
+    """Decode the result of `encode`. Arrays are views of `data`, which must not change."""
     return cast("T", decode_as(data, kind))
 
 
 def decode_as(data: bytes | memoryview, kind: Any) -> Any:
-    """The inverse of `encode_as`."""
+    """Decode the result of `encode_as`."""
     return _pair(kind).unpack(msgspec.msgpack.decode(data, ext_hook=_from_extension))
 
 
 def _refuse(value: object, wanted: object) -> InvariantError:
-    return InvariantError(f"{type(value).__name__} cannot cross a role's border as {wanted}: {str(value)[:80]}")
+    return InvariantError(f"{type(value).__name__} cannot cross an RPC boundary as {wanted}: {str(value)[:80]}")
 
 
 # --- arrays ---------------------------------------------------------------------------------------------------------
@@ -95,7 +96,7 @@ def _pack_array(array: Any) -> Any:
 
 def _unpack_array(tree: Any) -> Any:
     shape, flat = tree
-    if shape is None:  # texts, or rows of bytes
+    if shape is None:  # an object array of str or bytes
         listed = np.empty(len(flat), object)
         listed[:] = flat
         return listed
@@ -148,7 +149,7 @@ def _unpack_batch(tree: Any) -> Batch:
 
 # --- plain values ---------------------------------------------------------------------------------------------------
 def _check_any(value: Any) -> Any:
-    """Where the contract says `Any`: plain values, in lists and maps."""
+    """Validate a value annotated as `Any`: plain values, possibly nested in lists and dicts."""
     kind = type(value)
     if kind is list:
         for one in value:
@@ -166,7 +167,7 @@ def _same(value: Any) -> Any:
 
 
 def _leaf(kind: type, *also: type, unpack: Callable[[Any], Any] = _same) -> _Pair:
-    """Values whose exact type tells all there is to check."""
+    """Return the pair for values that need only an exact type check."""
     kinds = frozenset((kind, *also))
 
     def pack(value: Any) -> Any:
@@ -179,14 +180,17 @@ def _leaf(kind: type, *also: type, unpack: Callable[[Any], Any] = _same) -> _Pai
 
 # --- structures -----------------------------------------------------------------------------------------------------
 def _fields(kind: type, pairs: Sequence[tuple[str, _Pair]], defaults: Sequence[Any], *, is_plain: bool) -> _Pair:
-    """A struct or dataclass as a map by field name. `defaults`: of each field; what no value is where it has none."""
+    """Return the pair for a struct or dataclass, as a map by field name.
+
+    `defaults` holds each field's default, or a sentinel if it has none.
+    """
     names = tuple(name for name, _ in pairs)
     all_names = frozenset(names)
     inner = [(place, name, pair) for place, (name, pair) in enumerate(pairs) if not pair.is_leaf]
     unpacked = [(name, pair.unpack) for name, pair in pairs if pair.unpack is not _same]
     values_of = _values_getter(names)
     known: set[tuple[type, ...]] = set()
-    """Combinations of types that were found right: what is usual is recognised at once."""
+    """Combinations of field types that have passed validation; the fast path for common values."""
 
     def check(value: Any) -> tuple[Any, ...]:
         if type(value) is not kind:
@@ -234,7 +238,7 @@ def _values_getter(names: tuple[str, ...]) -> Callable[[Any], tuple[Any, ...]]:
 
 
 def _sequence(kind: type, make: Callable[[Any], Any], pairs: Sequence[_Pair]) -> _Pair:
-    """A tuple or named tuple of `pairs` in order."""
+    """Return the pair for a fixed-length tuple or named tuple."""
 
     def pack(value: Any) -> Any:
         items: Any = value
@@ -251,7 +255,7 @@ def _sequence(kind: type, make: Callable[[Any], Any], pairs: Sequence[_Pair]) ->
 
 
 def _repeated(kind: type, every: _Pair) -> _Pair:
-    """A list or tuple of `every` kind alike."""
+    """Return the pair for a homogeneous list or tuple."""
 
     def pack(value: Any) -> Any:
         if type(value) is not kind:
@@ -321,10 +325,10 @@ _LEAVES: Final[dict[Any, _Pair]] = {
 
 @cache
 def _pair(kind: Any) -> _Pair:
-    """The functions for an annotation."""
+    """Return the cached pair for an annotation."""
     made = _made_pair(kind)
     if made.is_plain and isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-        # What MessagePack knows by itself is made from the tree at once.
+        # Natively supported structs are converted from the tree in one call.
         return made._replace(unpack=partial(msgspec.convert, type=kind))
     return made
 
@@ -368,7 +372,7 @@ def _class_pair(kind: Any) -> _Pair:
 
 
 def _is_map_of_fields(kind: type[msgspec.Struct]) -> bool:
-    """Whether MessagePack's own form of the struct is a map by field name, perhaps without fields at their default."""
+    """Return whether msgspec encodes the struct as a map by field name, possibly omitting defaults."""
     config = kind.__struct_config__
     renamed = any(field.encode_name != field.name for field in msgspec.structs.fields(kind))
     return not (renamed or config.tag is not None or config.array_like)
@@ -376,20 +380,20 @@ def _is_map_of_fields(kind: type[msgspec.Struct]) -> bool:
 
 # --- errors ---------------------------------------------------------------------------------------------------------
 def encode_error(error: ElanusError) -> bytes:
-    """Class names from the error's own up to ElanusError, and the message."""
+    """Encode an error as its class names, from its own up to ElanusError, and its message."""
     names = [kind.__name__ for kind in type(error).__mro__ if issubclass(kind, ElanusError)]
     return msgspec.msgpack.encode((names, error.message))
 
 
 def decode_error(data: bytes) -> ElanusError:
-    """The error, of the most special of its classes that is known here."""
+    """Rebuild an error as the most specific of its classes that this process knows."""
     names, message = msgspec.msgpack.decode(data, type=tuple[list[str], str])
     known = error_classes()
     return next(known[name] for name in names if name in known).saying(message)
 
 
 def error_classes() -> dict[str, type[ElanusError]]:
-    """Every loaded error class by name. InvariantError when two share one."""
+    """Return every imported error class by name. Raises InvariantError if two share a name."""
     found: dict[str, type[ElanusError]] = {}
     waiting: list[type[ElanusError]] = [ElanusError]
     while waiting:
@@ -402,7 +406,7 @@ def error_classes() -> dict[str, type[ElanusError]]:
 
 # --- roles ----------------------------------------------------------------------------------------------------------
 class RoleCall(NamedTuple):
-    """One call of a protocol, as bytes there and back."""
+    """The codec for one protocol method's arguments and result."""
 
     name: str
     signature: inspect.Signature
@@ -411,7 +415,6 @@ class RoleCall(NamedTuple):
     traits: Traits
 
     def encode_call(self, positional: Sequence[Any], named: dict[str, Any]) -> bytes:
-        """The arguments of a call."""
         pairs = self.parameters
         if named or len(positional) != len(pairs):
             bound: dict[str, Any] = self.signature.bind(None, *positional, **named).arguments
@@ -420,22 +423,20 @@ class RoleCall(NamedTuple):
         return msgspec.msgpack.encode({name: pair.pack(bound[name]) for name, pair in pairs.items() if name in bound})
 
     def decode_call(self, data: bytes | memoryview) -> dict[str, Any]:
-        """The inverse, as named arguments; unknown ones are left out."""
+        """Decode arguments as keywords, ignoring unknown ones."""
         tree = msgspec.msgpack.decode(data, ext_hook=_from_extension)
         return {name: pair.unpack(tree[name]) for name, pair in self.parameters.items() if name in tree}
 
     def encode_result(self, value: Any) -> bytes:
-        """What the call answers."""
         return msgspec.msgpack.encode(self.result.pack(value))
 
     def decode_result(self, data: bytes | memoryview) -> Any:
-        """The inverse."""
         return self.result.unpack(msgspec.msgpack.decode(data, ext_hook=_from_extension))
 
 
 @cache
 def methods(protocol: type) -> dict[str, RoleCall]:
-    """The calls of a protocol, by name."""
+    """Return the codecs of a protocol's methods, by name."""
     found = {}
     for name, function in inspect.getmembers(protocol, inspect.iscoroutinefunction):
         hints = typing.get_type_hints(function)
@@ -446,7 +447,7 @@ def methods(protocol: type) -> dict[str, RoleCall]:
 
 
 class _Border:
-    """A role behind the codec; offers exactly the protocol's calls."""
+    """Wraps a role in the codec, exposing exactly the protocol's methods."""
 
     def __init__(self, role: Any, protocol: type) -> None:
         for name, method in methods(protocol).items():
@@ -466,5 +467,5 @@ def _carried(call: Callable[..., Any], method: RoleCall) -> Callable[..., Any]:
 
 
 def through_codec(role: object, protocol: type[T]) -> T:
-    """The role as it looks from another process: every argument, result and error is encoded and decoded."""
+    """Wrap a role as if it were remote: every argument, result and error is encoded and decoded."""
     return cast("T", _Border(role, protocol))

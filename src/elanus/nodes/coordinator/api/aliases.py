@@ -1,4 +1,4 @@
-"""The coordinator's calls about aliases."""
+"""Coordinator handlers for aliases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The coordinator's calls about backups and restores."""
+"""Coordinator handlers for backups and restores."""
 
 from __future__ import annotations
 

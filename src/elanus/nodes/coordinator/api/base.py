@@ -105,7 +105,9 @@ class DdlRunner:
                 await leader.catalog.refresh_collection(collection_id)
         except ElanusError as error:
             leader.ddl.doubt()
-            raise OutcomeUnknownError(f"done, and not read back: {error.message}") from error
+            raise OutcomeUnknownError(
+                f"the change was committed, but reloading the catalog failed: {error.message}"
+            ) from error
 
     async def changed(self, collection_id: int) -> None:
         """Invalidate the proxies' caches of a collection and schedule its reconciliation."""

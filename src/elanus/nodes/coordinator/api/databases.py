@@ -1,4 +1,4 @@
-"""The coordinator's calls about databases."""
+"""Coordinator handlers for databases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the coordinator tells of collections: to clients, to proxies, and about their segments."""
+"""Builds descriptions of collections and their segments for clients and proxies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.nodes.protocols.contracts import CollectionView, ShardPlace, denials
 
 
 def reply(leader: Leader, record: Collection) -> CollectionReply:
-    """What DescribeCollection tells."""
+    """Build the DescribeCollection reply."""
     loaded = leader.catalog.loads.get(record.collection_id) is not None
     return CollectionReply(
         database=leader.catalog.database_name(record.database_id),
@@ -37,7 +37,7 @@ def reply(leader: Leader, record: Collection) -> CollectionReply:
 
 
 def view(leader: Leader, record: Collection) -> CollectionView:
-    """What a proxy keeps of a collection."""
+    """Build the view of a collection that proxies cache."""
     load = leader.catalog.loads.get(record.collection_id)
     return CollectionView(
         description=reply(leader, record),
@@ -59,7 +59,7 @@ def _shard(leader: Leader, vchannel: str) -> ShardPlace:
 
 
 def loaded_partition_ids(leader: Leader, record: Collection) -> tuple[int, ...] | None:
-    """The partitions that are to be served; None when the collection is not loaded."""
+    """Return the ids of the partitions to serve, or None if the collection is not loaded."""
     load = leader.catalog.loads.get(record.collection_id)
     if load is None:
         return None
@@ -69,7 +69,7 @@ def loaded_partition_ids(leader: Leader, record: Collection) -> tuple[int, ...] 
 
 
 async def segments(leader: Leader, record: Collection) -> tuple[SegmentInfo, ...]:
-    """The sealed segments of a collection."""
+    """List a collection's sealed segments."""
     found: list[SegmentInfo] = []
     for vchannel in record.vchannels:
         state = await leader.placement.shard(vchannel)

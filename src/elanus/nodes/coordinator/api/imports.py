@@ -1,4 +1,4 @@
-"""The coordinator's calls about imports of files."""
+"""Coordinator handlers for bulk imports."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class BulkImport(Service):
     """Starts and lists import jobs; `jobs/imports.py` runs them."""
 
     async def begin_import(self, request: ImportRequest) -> int:
-        """The id of the job."""
+        """Start an import job and return its id."""
         job_id = (await self.leader.ids.allocate(1)).first
         await to_the_end(self.leader, self._begin(request, job_id), "begin_import")
         await self.leader.imports.wait_marked(job_id)
@@ -46,12 +46,12 @@ class BulkImport(Service):
             try:
                 await leader.imports.begin(collection, job, leader.definitions)
             except OutcomeUnknownError:
-                leader.give_up()  # The next lead carries the job on, if it is stored.
+                leader.give_up()  # The next leader resumes the job if it was stored.
                 raise
 
     @confirmed
     async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
-        """The newest first."""
+        """List import jobs, newest first."""
         leader = self.leader
         database = leader.catalog.database(request.database).record
         wanted = leader.catalog.collection(request).record.collection_id if request.collection else 0

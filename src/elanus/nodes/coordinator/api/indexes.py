@@ -1,4 +1,4 @@
-"""The coordinator's calls about indexes, and their rules."""
+"""Coordinator handlers and validation for indexes."""
 
 from __future__ import annotations
 
@@ -89,12 +89,12 @@ class Indexing(Service):
 
 
 def index_name(record: Collection, field: FieldSchema) -> str:
-    """The name of an index that was given none: the one the field's index already has, else the field's."""
+    """Return the default index name: that of the field's existing index, else the field name."""
     return next((index.name for index in record.indexes if index.field_id == field.field_id), field.name)
 
 
 def is_same_index(record: Collection, wanted: IndexDefinition) -> bool:
-    """Whether exactly this index exists; refuses one that clashes with another."""
+    """Return whether an identical index exists. Raises RequestError if a different index conflicts with it."""
     for index in record.indexes:
         same_place = index.field_id == wanted.field_id and index.path == wanted.path
         if index.name == wanted.name:
@@ -107,7 +107,7 @@ def is_same_index(record: Collection, wanted: IndexDefinition) -> bool:
 
 
 def matching_indexes(record: Collection, request: IndexRequest) -> list[IndexDefinition]:
-    """Indexes by name, by field, or all."""
+    """Return the indexes that match the request's index name and field; an empty value matches all."""
     return [
         index
         for index in record.indexes
@@ -117,7 +117,7 @@ def matching_indexes(record: Collection, request: IndexRequest) -> list[IndexDef
 
 
 async def index_reply(leader: Leader, record: Collection, index: IndexDefinition) -> IndexReply:
-    """Definition and progress of one index over the sealed segments."""
+    """Describe an index and its build progress over the sealed segments."""
     total = pending = 0
     reason = ""
     for vchannel in record.vchannels:

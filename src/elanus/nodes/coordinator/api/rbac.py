@@ -1,4 +1,4 @@
-"""The coordinator's calls about access control: each change is committed under its term, then told to the proxies."""
+"""Coordinator handlers for RBAC. Each change is committed under the leader's term, then pushed to the proxies."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class AccessControl(Service):
 
     @property
     def holders(self) -> PolicyHolders:
-        """The proxies that go by a policy, for this lead."""
+        """The tracker of proxies that cache the policy, for the current term."""
         leader = self.leader
         if self._holders is None or self._holders[0] is not leader:
             self._holders = leader, PolicyHolders(leader.context.runtime, leader.peers)
@@ -62,18 +62,20 @@ class AccessControl(Service):
             await holders.wait_for(new.version)
 
     async def moved_grants(self, old: tuple[str, str], new: tuple[str, str]) -> Transaction:
-        """What lets the grants on a collection, given as (database, name), follow it to another name."""
+        """Return the transaction that moves a collection's grants to its new (database, name)."""
         known = await fetch_policy(self.leader.context.meta)
         return known.changed(with_renamed(known.policy, old, new))
 
     async def dropped_grants(self, database: str) -> Transaction:
-        """What lets the grants in a database go with it."""
+        """Return the transaction that removes a database's grants."""
         known = await fetch_policy(self.leader.context.meta)
         return known.changed(without_database(known.policy, database))
 
     async def tell_grants(self) -> None:
-        """Let the proxies know what has become of the grants on what was dropped or renamed. Nobody waits for one that
-        cannot be reached: there is nothing of the old name that it could give away."""
+        """Push the policy to the proxies after a drop or rename.
+
+        Does not wait for unreachable proxies: the old name no longer exists, so a stale grant exposes nothing.
+        """
         policy = (await fetch_policy(self.leader.context.meta)).policy
         if policy.version != self._told_version:
             self._told_version = policy.version

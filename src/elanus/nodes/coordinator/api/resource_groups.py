@@ -1,4 +1,4 @@
-"""The coordinator's calls about resource groups."""
+"""Coordinator handlers for resource groups."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ class ResourceGroups(Service):
             await self.ddl.changed(record.collection_id)
 
     async def _configure(self, configs: Configs, moved: tuple[str, str, int] | None = None) -> None:
-        """Store all configurations and group the nodes by them. `moved`: from which group to which so many nodes go."""
+        """Store all group configurations and reassign nodes. `moved` is (source group, target group, node count)."""
         check_configs(configs)
         kept = {name: config for name, config in configs.items() if (name, config) != _ALWAYS_THERE}
         old = self.leader.catalog.stored_configs
@@ -134,13 +134,13 @@ _ALWAYS_THERE = (DEFAULT_RESOURCE_GROUP, DEFAULT_GROUP_CONFIG)
 
 # --- rules ----------------------------------------------------------------------------------------------------------
 def check_known(configs: Configs, name: str) -> None:
-    """Refuse a name that no resource group has."""
+    """Raise ResourceGroupNotFoundError if no group has this name."""
     if name not in configs:
         raise ResourceGroupNotFoundError(name)
 
 
 def check_configs(configs: Configs) -> None:
-    """Refuse what cannot be meant."""
+    """Raise ResourceGroupConfigError if a configuration is invalid."""
     for name, config in configs.items():
         if fault := next(_faults(name, config, configs), ""):
             raise ResourceGroupConfigError(name, prefix=fault)
@@ -160,7 +160,7 @@ def _faults(name: str, config: ResourceGroupConfig, configs: Configs) -> Iterato
 
 
 def check_deletable(leader: Leader, name: str) -> None:
-    """Refuse to drop what is in use."""
+    """Raise BadParameterError if the group is the default group or still in use."""
     configs = leader.catalog.group_configs
     if name == DEFAULT_RESOURCE_GROUP:
         raise BadParameterError(
@@ -182,7 +182,7 @@ def check_deletable(leader: Leader, name: str) -> None:
 
 
 def check_transfer(configs: Configs, source: str, target: str) -> None:
-    """Refuse groups between which nothing can be moved."""
+    """Check that source and target are two different existing groups."""
     for side, name in (("source", source), ("target", target)):
         if name not in configs:
             raise ResourceGroupNotFoundError(name, prefix=f"the {side} resource group[{name}] doesn't exist")
@@ -193,8 +193,10 @@ def check_transfer(configs: Configs, source: str, target: str) -> None:
 
 
 def after_transfer(configs: Configs, source: str, target: str, node_count: int) -> dict[str, ResourceGroupConfig]:
-    """What the groups want once so many nodes have moved for good. The default group wants none of its own: it has what
-    is left."""
+    """Return the configurations after permanently moving `node_count` nodes.
+
+    The default group's is unchanged, since that group takes the unassigned nodes.
+    """
     changed = dict(configs)
     if source != DEFAULT_RESOURCE_GROUP:
         old = configs[source]
@@ -212,9 +214,9 @@ def after_transfer(configs: Configs, source: str, target: str, node_count: int) 
     return changed
 
 
-# --- what is told ---------------------------------------------------------------------------------------------------
+# --- replies --------------------------------------------------------------------------------------------------------
 def group_reply(leader: Leader, name: str) -> ResourceGroupReply:
-    """A group as it is now."""
+    """Describe a group's current state."""
     configs, groups = leader.catalog.group_configs, leader.node_groups
     check_known(configs, name)
     replicas, outgoing, incoming = Counter[str](), Counter[str](), Counter[str]()
@@ -239,7 +241,7 @@ def group_reply(leader: Leader, name: str) -> ResourceGroupReply:
 
 
 def _replicas(leader: Leader) -> Iterator[tuple[str, Replica]]:
-    """Those of all loaded collections, with the collection's name."""
+    """Yield (collection name, replica) for every loaded collection."""
     for collection_id, load in leader.catalog.loads.items():
         known = leader.catalog.collections.get(collection_id)
         if known is not None:

@@ -1,7 +1,7 @@
-"""The coordinator's calls about exports: jobs that copy a snapshot to another place.
+"""Coordinator handlers for snapshot exports: jobs that copy a snapshot to an external location.
 
-The snapshot remembers them, and cannot be dropped before they are over. The next coordinator goes on with those that
-were not finished, and leaves alone what has arrived.
+Jobs are stored in the snapshot's record, and the snapshot cannot be dropped while one is running. After a failover the
+new leader resumes unfinished jobs and skips files that were already copied.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner, Service, confirmed, to_
 from elanus.nodes.coordinator.api.snapshots import Snapshots
 
 EXPORTS_MAX: Final = 64
-"""That a snapshot remembers; the oldest that are over are forgotten first."""
+"""Export jobs retained per snapshot; the oldest finished jobs are discarded first."""
 
 
 class SnapshotExports(Service):
@@ -48,7 +48,7 @@ class SnapshotExports(Service):
                 self._spawn_export(job_id)
 
     async def _exports(self) -> list[tuple[Stored[MomentRecord], int, SnapshotExport]]:
-        """Every job that is remembered, with its snapshot."""
+        """Return every retained job with its snapshot record."""
         return [
             (stored, job_id, export)
             for stored in await self.leader.keeping.snapshots()
@@ -56,7 +56,7 @@ class SnapshotExports(Service):
         ]
 
     async def _one_export(self, job_id: int) -> tuple[Stored[MomentRecord], KeptSnapshot, SnapshotExport]:
-        """BadParameterError where nobody remembers it."""
+        """Look up a job. Raises BadParameterError if it is unknown."""
         for stored, found, export in await self._exports():
             if found == job_id and stored.record.snapshot is not None:
                 return stored, stored.record.snapshot, export
@@ -139,7 +139,7 @@ class SnapshotExports(Service):
 
 
 def _remembered(snapshot: KeptSnapshot) -> dict[int, SnapshotExport]:
-    """The jobs that are kept when another comes. BadParameterError when too many are running."""
+    """Return the jobs to retain when adding one. Raises BadParameterError if too many are running."""
     over = [job_id for job_id, export in snapshot.exports.items() if export.ended_ms]
     excess = len(snapshot.exports) - EXPORTS_MAX + 1
     if excess > len(over):

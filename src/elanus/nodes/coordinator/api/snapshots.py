@@ -1,8 +1,8 @@
-"""The coordinator's calls about snapshots of collections.
+"""Coordinator handlers for collection snapshots.
 
-A snapshot is a kept moment of one collection. To restore one is a job of the coordinator: it copies the files within
-the store, or from the place to which they were exported, and finishes as every restore does. The next coordinator
-begins those anew that were not finished; the files have the same names then.
+A snapshot is a retained backup point of one collection. Restoring it is a coordinator job that copies the files within
+the store, or from their export location, and then commits like any other restore. After a failover the new leader
+restarts unfinished jobs, which write to the same file names.
 """
 
 from __future__ import annotations
@@ -45,12 +45,12 @@ from elanus.objects.checksums import read_verified
 from elanus.objects.export_locations import Place
 
 SNAPSHOTS_MAX: Final = 1024
-"""Of all collections."""
+"""Total across all collections."""
 PIN_S: Final = 3600
-"""Where a client names no time."""
+"""Default lifetime of a pin."""
 RETRY_S: Final = 1.0
 FAILING_S_MAX: Final = 12 * 3600.0
-"""So long a job is tried again that fails for now, by each coordinator."""
+"""How long each leader retries a job that fails with transient errors."""
 _STATES: Final = {
     RestoreState.EXPECTED: SnapshotRestoreState.EXECUTING,
     RestoreState.FINISHING: SnapshotRestoreState.EXECUTING,
@@ -76,8 +76,7 @@ class Snapshots(Service):
 
     # --- snapshots --------------------------------------------------------------------------------------------------
     async def _found(self, request: CollectionRequest) -> list[tuple[Stored[MomentRecord], KeptSnapshot]]:
-        """The snapshots of a collection, by its name now or the one that it had; all of the database where none is
-        named."""
+        """Return a collection's snapshots, matching its current or former name. An empty name matches the database."""
         database = request.database or DEFAULT_DATABASE
         home = self.leader.catalog.databases.get(database)
         known = None if home is None else self.leader.catalog.find(home.record.database_id, request.collection)
@@ -93,7 +92,7 @@ class Snapshots(Service):
         ]
 
     async def find(self, request: SnapshotRequest) -> tuple[Stored[MomentRecord], KeptSnapshot]:
-        """The newest of that name. SnapshotNotFoundError."""
+        """Return the newest snapshot with the requested name. Raises SnapshotNotFoundError if there is none."""
         found = [one for one in await self._found(request) if one[1].name == request.name]
         if not found:
             raise SnapshotNotFoundError(request.name)
@@ -106,7 +105,7 @@ class Snapshots(Service):
         async with self.ddl.exclusive():
             record = leader.catalog.collection(request).record
             if any(snapshot.name == request.name for _, snapshot in await self._found(request)):
-                raise BadParameterError(f"snapshot {request.name} of {record.name} exists already")
+                raise BadParameterError(f"snapshot {request.name} of {record.name} already exists")
             if len(await leader.keeping.snapshots()) >= SNAPSHOTS_MAX:
                 raise BadParameterError(f"there are {SNAPSHOTS_MAX} snapshots: drop one first")
             snapshot = KeptSnapshot(
@@ -168,7 +167,7 @@ class Snapshots(Service):
                     pins = {number: until_ms for number, until_ms in snapshot.pins.items() if number != pin_id}
                     await self.leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))
 
-    # --- restoring them ---------------------------------------------------------------------------------------------
+    # --- restores ---------------------------------------------------------------------------------------------------
     async def restore_snapshot(self, request: RestoreSnapshotRequest) -> int:
         begun: list[int] = []
 
@@ -210,7 +209,7 @@ class Snapshots(Service):
         return begun[0]
 
     async def _begin_restore(self, one: CollectionMoment, job: SnapshotRestore) -> int:
-        """The id of the job. RequestError when the new name is taken."""
+        """Start a restore job and return its id. Raises RequestError if the new name is taken."""
         wanted = NewCollection(database=job.database, name=job.collection, shard_count=len(one.collection.vchannels))
         request = RestoreRequest(collections=(wanted,), id_count=ids_of(one))
         draft = await restores.draft(self.leader, request, job)
@@ -230,7 +229,7 @@ class Snapshots(Service):
     def run_job(
         self, job_id: int, step: Callable[[], Awaitable[None]], give_up: Callable[[str], Awaitable[None]]
     ) -> None:
-        """Have the step taken in the background, again while it fails for now; `give_up` is told why it cannot be."""
+        """Run `step` in the background, retrying transient errors. On final failure, call `give_up` with the reason."""
         tasks, clock, events = self.leader.tasks, self.leader.context.runtime.clock, self.leader.context.events
 
         async def fault_of(step: Callable[[], Awaitable[None]]) -> str | None:
@@ -256,7 +255,7 @@ class Snapshots(Service):
         tasks.spawn(run(), name=f"job {job_id} of a snapshot")
 
     async def _source(self, job: SnapshotRestore) -> tuple[Moment, Place]:
-        """What a job restores, and where its files are. SnapshotNotFoundError, BadParameterError."""
+        """Return a job's backup manifest and file location. Raises SnapshotNotFoundError or BadParameterError."""
         context = self.leader.context
         if job.file:
             address, key = split_address(job.file)

@@ -29,7 +29,7 @@ class GroupKeeper:
 
     def __init__(self, context: CoordinatorContext, catalog: Catalog, peers: Peers, guard: Compare) -> None:
         self.group_of: dict[int, str] = {}
-        """By id of a query node that is here to stay."""
+        """Group name by id, for query nodes that are not draining."""
         self._context = context
         self._catalog = catalog
         self._peers = peers
@@ -38,25 +38,25 @@ class GroupKeeper:
         self._leave: Callable[[], None] | None = None
 
     async def learn(self) -> None:
-        """Go on from where the lead before was."""
+        """Load the assignment stored by the previous leader."""
         written = await fetch(self._context.meta, GroupedNodes, GROUPED_NODES)
         if written is not None:
             self.group_of = {node_id: name for name, ids in written.record.node_ids.items() for node_id in ids}
         self.decide()
 
     def start(self) -> None:
-        """Follow the nodes from now on."""
+        """Start watching membership changes."""
         self.decide()
         self._leave = self._peers.changes.subscribe(self.decide)
         self._writing.start()
 
     def stop(self) -> None:
-        """Follow the nodes no longer."""
+        """Stop watching membership changes."""
         if self._leave is not None:
             self._leave()
 
     def decide(self) -> None:
-        """Something has changed."""
+        """Recompute the assignment."""
         peers = self._peers
         staying = peers.lasting(peers.query) or sorted(peers.query)
         records = {node_id: peers.records.get(node_id) for node_id in staying}
@@ -65,12 +65,12 @@ class GroupKeeper:
         self._writing.wake()
 
     def move(self, source: str, target: str, node_count: int) -> None:
-        """Let so many nodes of one group lie in another, until the next decision finds that they may not."""
+        """Move `node_count` nodes between groups. The next `decide` reverts moves that the configurations forbid."""
         for node_id in self.nodes_of(source)[:node_count]:
             self.group_of[node_id] = target
 
     def nodes_of(self, name: str) -> tuple[int, ...]:
-        """The nodes of a group, sorted."""
+        """Return the sorted ids of a group's nodes."""
         return tuple(sorted(node_id for node_id, group in self.group_of.items() if group == name))
 
     async def _write(self) -> None:

@@ -1,17 +1,17 @@
-"""Imports of files: jobs that whoever is coordinator carries to their ends.
+"""Bulk import jobs, which the active coordinator runs to completion.
 
-A job's record says what was asked for; how far it is stands in the manifests of the collection's shards, where it is
-open (`import_edits`). So a job goes on from there after any death:
+A job's record holds the request. Its progress is stored in the manifests of the collection's shards (`import_edits`),
+so it resumes from there after any crash:
 
-1. Each shard's owner puts an empty write into the log. The rows of the import get its timestamp: a delete or an upsert
-   that comes later hides them, an earlier one does not. Only then the request is answered.
-2. Data nodes make segments of the files, one group at a time for each slot. A group's segments are noted in all
-   manifests by one commit, or made again.
-3. The segments get their indexes, unless the request doesn't wait for them.
-4. One commit shows them in all shards and ends the job. It counts as completed when reads of a loaded collection find
-   them.
+1. Each shard's owner appends an empty write to the WAL. The imported rows get its timestamp, so later deletes and
+   upserts apply to them and earlier ones do not. Only then does the request return.
+2. Data nodes turn the files into segments, one file group per slot. One commit records a group's segments in all
+   manifests; without it the group is redone.
+3. The segments are indexed, unless the request opts out of waiting for indexes.
+4. One commit publishes them in all shards and ends the job. It is reported as completed once reads of a loaded
+   collection can see the rows.
 
-What is wrong with a file ends the job, and nothing of it is left. What fails for now is tried again.
+An invalid file fails the job, leaving nothing behind. Transient errors are retried.
 """
 
 from __future__ import annotations
@@ -56,20 +56,20 @@ from elanus.nodes.protocols.contracts import Data
 from elanus.nodes.task_cost import build_s
 
 JOBS_MAX: Final = 1024
-"""That are not over."""
+"""Maximum number of unfinished jobs."""
 FILE_BYTES_MAX: Final = 16 * GIB
 KEPT_MS: Final = 3 * 3600 * 1000
-"""So long a job that is over can be asked about."""
+"""How long the status of a finished job stays available."""
 GROUP_S: Final = 60.0
-"""What reading a group of files is taken to last, among the tasks of data nodes."""
+"""Estimated duration of importing one file group, for scheduling on data nodes."""
 RETRY_S: Final = 1.0
 LOOK_S: Final = 0.1
 SERVED_S_MAX: Final = 600.0
-"""So long a job waits for its rows to be loaded."""
+"""How long a job waits for its rows to be loaded."""
 
 
 class Imports:
-    """See the module's head."""
+    """Stores, runs and reports import jobs."""
 
     def __init__(
         self,
@@ -91,25 +91,25 @@ class Imports:
         self._limits = limits
         self._jobs: dict[int, Stored[ImportJob]] = {}
         self._unmarked: dict[int, asyncio.Event] = {}
-        """Jobs of which somebody waits to hear that they have begun."""
+        """Events that are set once a job's timestamps are assigned."""
         self._coming: set[int] = set()
-        """Jobs that are over, and whose rows are being loaded."""
+        """Committed jobs whose rows are still being loaded."""
 
     async def start(self) -> None:
-        """Go on with what predecessors have begun."""
+        """Resume the jobs that earlier leaders left unfinished."""
         for stored in await fetch_all(self._context.meta, ImportJob, IMPORTS):
             self._jobs[stored.record.job_id] = stored
             if not stored.record.state.is_over:
                 self._spawn(stored.record.job_id)
 
     def works_on(self, collection_id: int) -> bool:
-        """Whether files of the collection may still be written."""
+        """Return whether an import may still write files for the collection."""
         return any(
             not one.record.state.is_over for one in self._jobs.values() if one.record.collection_id == collection_id
         )
 
     async def begin(self, collection: Collection, job: ImportJob, definitions: DefinitionLog) -> None:
-        """Store the job and set out on it. OutcomeUnknownError: the next lead does, if it is stored."""
+        """Store the job and start it. After an OutcomeUnknownError, the next leader starts it if it was stored."""
         await self._forget_old()
         if sum(not one.record.state.is_over for one in self._jobs.values()) >= JOBS_MAX:
             raise ImportFailedError(
@@ -121,12 +121,14 @@ class Imports:
         try:
             await self._refresh(job.job_id)
         except ElanusError as error:
-            raise OutcomeUnknownError(f"the import has begun, and was not read back: {error.message}") from error
+            raise OutcomeUnknownError(
+                f"the import has begun, but reading its record back failed: {error.message}"
+            ) from error
         self._unmarked[job.job_id] = asyncio.Event()
         self._spawn(job.job_id)
 
     async def wait_marked(self, job_id: int) -> None:
-        """Returns when everything that is written to the collection from now on is newer than the import."""
+        """Wait until all future writes to the collection are guaranteed to be newer than the imported rows."""
         event = self._unmarked.get(job_id)
         if event is not None:
             await event.wait()
@@ -143,9 +145,9 @@ class Imports:
             await run(self._context.meta, remove(stored), (self._guard,))
             del self._jobs[stored.record.job_id]
 
-    # --- what is asked ----------------------------------------------------------------------------------------------
+    # --- status -----------------------------------------------------------------------------------------------------
     def replies(self) -> list[ImportJobReply]:
-        """All jobs that are known, the newest last."""
+        """Describe all known jobs, oldest first."""
         return [self._reply(self._jobs[job_id].record) for job_id in sorted(self._jobs)]
 
     def _reply(self, job: ImportJob) -> ImportJobReply:
@@ -179,12 +181,12 @@ class Imports:
         found = [None if state is None else state.manifest.open_import(job_id) for state in states]
         return [one for one in found if one is not None]
 
-    # --- carrying a job ---------------------------------------------------------------------------------------------
+    # --- running a job ----------------------------------------------------------------------------------------------
     def _spawn(self, job_id: int) -> None:
         self._runtime.tasks.spawn(self._carry(job_id), name=f"import {job_id}")
 
     async def _carry(self, job_id: int) -> None:
-        """To its end, however often a step takes."""
+        """Run a job until it completes or fails, retrying steps after transient errors."""
         reason, is_outdated = "", False
         while not self._jobs[job_id].record.state.is_over:
             try:
@@ -211,7 +213,7 @@ class Imports:
             self._jobs[job_id] = stored
 
     async def _commit(self, edits: list[ShardEdit], also: Transaction | None = None) -> None:
-        """All or nothing. ImportFailedError when the collection, or the job, is gone."""
+        """Commit the edits atomically. Raises ImportFailedError if the collection or the job is gone."""
         outcome = await self._manifests.commit(edits, (self._guard,), also)
         if isinstance(outcome, Refused):
             raise ImportFailedError(outcome.reason)
@@ -236,22 +238,24 @@ class Imports:
         if timeout_s and self._runtime.clock.now_ms() > job.created_ms + 1000 * timeout_s:
             raise ImportFailedError(f"the job has taken longer than its timeout of {job.options['timeout']}")
         if not {one.partition_id for one in stored.record.partitions} & set(job.partition_ids):
-            raise ImportFailedError("where the rows belong was dropped or emptied since")
+            raise ImportFailedError("the target partition was dropped or truncated during the import")
         return stored.record
 
     async def _opens(self, collection: Collection, job_id: int) -> dict[str, OpenImport]:
-        """How far the import is, by shard."""
+        """Return the import's progress by shard."""
         found: dict[str, OpenImport] = {}
         for vchannel in collection.vchannels:
             state = await self._placement.shard(vchannel)
             one = None if state is None else state.manifest.open_import(job_id)
             if one is None:
-                raise ImportFailedError("the catalog was made again from older files: see whether the rows are there")
+                raise ImportFailedError(
+                    "the catalog was rebuilt from older files; check whether the rows were imported"
+                )
             found[vchannel] = one
         return found
 
     async def _mark(self, collection: Collection, job_id: int) -> None:
-        """Give the rows of each shard the timestamp of a record that stands in its log now."""
+        """Append an empty record to each shard's WAL and use its timestamp for the imported rows."""
         opens = await self._opens(collection, job_id)
         version = collection.schema.version
         timestamps = {
@@ -264,7 +268,7 @@ class Imports:
 
     # --- files ------------------------------------------------------------------------------------------------------
     async def _take_in(self, job: ImportJob, group: int) -> None:
-        """Have one group of files made into segments."""
+        """Import one file group on a data node and commit its segments."""
 
         async def begin(node: Data, token: str) -> tuple[ImportedSegment, ...]:
             collection = self._existing(job)
@@ -275,7 +279,7 @@ class Imports:
             files = job.groups[group]
             survey = await node.survey_files(files)
             if survey.size_bytes > FILE_BYTES_MAX * len(files):
-                raise ImportFailedError(f"{', '.join(files)}: a file may have {FILE_BYTES_MAX // GIB} GB")
+                raise ImportFailedError(f"{', '.join(files)}: a file may have at most {FILE_BYTES_MAX // GIB} GB")
             ids = await self._ids.allocate(SEGMENTS_MAX + collection.schema.primary.auto_id * survey.row_count_max)
             return await node.import_files(
                 ImportTask(
@@ -304,7 +308,7 @@ class Imports:
 
     # --- indexes ----------------------------------------------------------------------------------------------------
     async def _index(self, job: ImportJob) -> None:
-        """Build what is missing. What cannot be built, or not in one piece, is left to the background."""
+        """Build the missing indexes. Builds that fail or lack memory are left to the background scheduler."""
         collection = self._existing(job)
         opens = await self._opens(collection, job.job_id)
         await gather_all(
@@ -331,9 +335,9 @@ class Imports:
         if file is not None:
             await self._commit([import_edits.indexed(job.job_id, vchannel, entry.segment_id, file)])
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- completion -------------------------------------------------------------------------------------------------
     async def _show(self, job: ImportJob) -> None:
-        """Let all rows be seen, and wait until they are."""
+        """Publish all rows and wait until they are served."""
         collection = self._existing(job)
         opens = await self._opens(collection, job.job_id)
         row_count = sum(entry.row_count for one in opens.values() for entry in one.segments)
@@ -364,7 +368,7 @@ class Imports:
         await self._end(job, import_edits.given_up(job_id, vchannels), state=ImportState.FAILED, reason=reason)
 
     async def _end(self, job: ImportJob, edits: list[ShardEdit], **changes: object) -> None:
-        """The job is over, and so is what its manifests say of it."""
+        """Mark the job as ended, atomically with the given manifest edits."""
         stored = self._jobs[job.job_id]
         over = msgspec.structs.replace(stored.record, ended_ms=self._runtime.clock.now_ms(), **changes)
         await self._commit(edits, replace(stored, over))
@@ -372,5 +376,5 @@ class Imports:
 
 
 def _passes(error: ElanusError) -> bool:
-    """Whether the same may succeed later."""
+    """Return whether the error is transient."""
     return error.action in PASSING and not isinstance(error, TooLargeError)

@@ -1,13 +1,13 @@
-"""Compactions that somebody asked for: which merges still wait, and how far each request is.
+"""Tracks manual compactions: their queued merges and their progress.
 
-Segments that another merge takes first are waited for: what it made of them is merged in their place, so that all rows
-that were there when somebody asked are.
+If another merge takes a segment first, the compaction waits and merges that merge's output instead, so it covers every
+row that existed at the time of the request.
 
-A shard whose rows are dealt out by its clustering key takes several passes (see `clusterings`). The next one is planned
-when the merges of the last have ended and the shard's manifest shows it.
+Clustering a shard takes several passes (`clustering_compaction`). The next pass is planned once the previous one's
+merges have finished and appear in the shard's manifest.
 
-Kept in memory only. A coordinator that takes over knows of none, and an unknown one counts as completed, so that nobody
-waits for it for ever.
+This state is held in memory only. A new leader knows no earlier compactions, and reports an unknown one as completed so
+that clients do not wait forever.
 """
 
 from __future__ import annotations
@@ -26,19 +26,21 @@ from elanus.nodes.coordinator.jobs.compaction_policy import unfolded
 
 COMPACTIONS_KEPT_MAX: Final = 1024
 REPLACED_KEPT_MAX: Final = 4096
-"""Segments of which is remembered what became of them."""
+"""Number of replaced segments whose successors are remembered."""
 ENDED_KEPT_MAX: Final = 1024
-"""Merges that are told of when somebody asks for those of a collection."""
+"""Number of finished merges retained for status queries."""
 PARTS_MAX: Final = 16
-"""A segment that no data node has the memory for is divided into about as many at most."""
+"""A segment too large for any data node's memory is split into at most about this many parts."""
 MergeOutcome: TypeAlias = tuple[tuple[int, ...], int]
-"""Segments, and what they became."""
+"""(input segment ids, output segment id)."""
 
 
 class Merge(NamedTuple):
-    """Segments of one partition to be replaced by a new one, or, where it `divides`, by as many as keep each within
-    about `bytes_max`; for a compaction that was asked for (0: for none). `clustered_by`: the field by whose values rows
-    are dealt out, vectors by `cells`. `successors`: what other merges have made of some of the inputs since."""
+    """Segments of one partition to be replaced by one segment, or, if it `divides`, by several of about `bytes_max`.
+
+    `compaction_id`: the manual compaction, or 0. `clustered_by`: the field by which rows are range-partitioned; vectors
+    use `cells`. `successors`: the outputs of other merges that have since replaced some inputs.
+    """
 
     vchannel: str
     inputs: tuple[SegmentEntry, ...]
@@ -51,24 +53,26 @@ class Merge(NamedTuple):
 
     @property
     def segment_ids(self) -> frozenset[int]:
-        """Of the inputs and their successors."""
+        """The ids of the inputs and their successors."""
         return frozenset(entry.segment_id for entry in (*self.inputs, *self.successors))
 
     def output_count(self, inputs: Sequence[SegmentEntry]) -> int:
-        """How many segments are made of these."""
+        """Return the number of output segments for these inputs."""
         size = sum(entry.size_bytes for entry in inputs)
         return max(1, -(-size // self.bytes_max)) if self.divides else 1
 
     @property
     def halved_bytes_max(self) -> int:
-        """What segments are to keep within once no data node had the memory to make those of this merge."""
+        """The reduced segment size limit to use after no data node had enough memory for this merge."""
         if self.output_count(self.inputs) >= PARTS_MAX:
             return self.bytes_max
         return min(self.bytes_max, sum(entry.size_bytes for entry in self.inputs)) // 2 + 1
 
     def left(self, manifest: Manifest) -> tuple[SegmentEntry, ...]:
-        """The segments that there are to merge. None where others have merged all of them, and would only be written
-        again as they are."""
+        """Return the segments still to merge.
+
+        Empty if other merges have done the work and a rewrite would be a no-op.
+        """
         segment_ids, made = self.segment_ids, {entry.segment_id for entry in self.successors}
         found = tuple(entry for entry in manifest.segments if entry.segment_id in segment_ids)
         is_merged = len(found) == self.output_count(found) and all(entry.segment_id in made for entry in found)
@@ -76,13 +80,13 @@ class Merge(NamedTuple):
 
     @property
     def order(self) -> Order:
-        """In which the rows are dealt out."""
+        """The sort order for clustering."""
         return Order(self.clustered_by, self.cells)
 
 
 @dataclass(slots=True)
 class _Progress:
-    """How far a request is; `merges`: segments and what each became."""
+    """A manual compaction's progress. `merges` holds the inputs and output of each finished merge."""
 
     planned: int
     completed: int = 0
@@ -92,8 +96,10 @@ class _Progress:
 
 @dataclass(slots=True, eq=False)
 class _Clustering:
-    """A shard on its way to the order of its clustering key: a merge like all of the pass under way, how many of these
-    have not ended, the segments that they replace, and how many passes may follow."""
+    """A shard's running clustering compaction.
+
+    `like` is the template for the current pass's merges; `unfinished` counts them, and `replaced` holds their inputs.
+    """
 
     collection_id: int
     like: Merge
@@ -108,7 +114,7 @@ class _Clustering:
 
 
 class Compactions:
-    """See the module's head."""
+    """Queues the merges of manual compactions and tracks their progress."""
 
     def __init__(self, segment_bytes_max: int) -> None:
         self._segment_bytes_max = segment_bytes_max
@@ -116,12 +122,12 @@ class Compactions:
         self._progress: dict[int, _Progress] = {}
         self._clusterings: list[_Clustering] = []
         self._successors: dict[int, tuple[SegmentEntry, ...]] = {}
-        """By the id of each segment that was replaced lately."""
+        """The outputs that replaced each recently merged segment, by its id."""
         self._ended: deque[tuple[str, MergeOutcome]] = deque(maxlen=ENDED_KEPT_MAX)
-        """Beside the shard of each."""
+        """Recently finished merges, each with its vchannel."""
 
     def add(self, collection_id: int, compaction_id: int, merges: list[Merge], *, clusters: bool = False) -> None:
-        """These merges were asked for in one request; `clusters`: they are the first pass of a clustering."""
+        """Queue one request's merges. `clusters` means that they are the first pass of a clustering compaction."""
         self._waiting.setdefault(collection_id, []).extend(merges)
         self._progress[compaction_id] = _Progress(len(merges))
         while len(self._progress) > COMPACTIONS_KEPT_MAX:
@@ -133,7 +139,7 @@ class Compactions:
             self._clusterings.append(clustering)
 
     def waiting(self, collection_id: int, manifest: Manifest) -> list[Merge]:
-        """Merges of a shard that have not begun, those of a next pass included."""
+        """Return a shard's queued merges, planning the next clustering pass if one is due."""
         for clustering in list(self._clusterings):
             if clustering.like.vchannel == manifest.vchannel and not clustering.unfinished:
                 self._begin_pass(clustering, manifest)
@@ -142,19 +148,19 @@ class Compactions:
         return [merge for merge in merges if merge.vchannel == manifest.vchannel]
 
     def _followed(self, merge: Merge) -> Merge:
-        """The merge with what became of its inputs."""
+        """Return the merge with the successors of its inputs filled in."""
         found: dict[int, SegmentEntry] = {}
         unknown = [entry.segment_id for entry in merge.inputs]
         while unknown:
             for entry in self._successors.get(unknown.pop(), ()):
-                if entry.segment_id not in found:  # Each of several segments has led to the same ones.
+                if entry.segment_id not in found:  # Several segments can share the same successors.
                     found[entry.segment_id] = entry
                     unknown.append(entry.segment_id)
         return merge._replace(successors=tuple(found[one] for one in sorted(found))) if found else merge
 
     def _begin_pass(self, clustering: _Clustering, manifest: Manifest) -> None:
         if any(entry.segment_id in clustering.replaced for entry in manifest.segments):
-            return  # An older manifest: another look follows.
+            return  # The manifest is stale; another check follows.
         like = clustering.like
         plans = clustering_compaction.plan_pass(manifest, like.order, self._segment_bytes_max)
         if not plans or not clustering.passes_left:
@@ -167,7 +173,7 @@ class Compactions:
             self._progress[like.compaction_id].planned += len(merges)
 
     def made_again(self, merge: Merge, outputs: Sequence[SegmentEntry], manifest: Manifest) -> set[int]:
-        """Of what a merge has made, the segments that the next pass will replace."""
+        """Return the merge's outputs that the next clustering pass will replace."""
         if all(one.passes_left == 0 for one in self._clusterings_of(merge)):
             return set()
         partition_id = merge.inputs[0].partition_id
@@ -176,27 +182,27 @@ class Compactions:
         return clustering_compaction.sharing(outputs, others, merge.order)
 
     def in_passes(self, manifest: Manifest) -> set[int]:
-        """Segments that a clustering under way has made: what they need is seen to when it has ended."""
+        """Return the outputs of a running clustering compaction. Other work on them waits until it ends."""
         fields = {one.like.clustered_by for one in self._clusterings if one.like.vchannel == manifest.vchannel}
         return {entry.segment_id for entry in manifest.segments if entry.clustered_by in fields}
 
     def is_waiting(self, collection_id: int) -> bool:
-        """Whether a merge of the collection has not begun, or a pass is to be planned."""
+        """Return whether the collection has a queued merge or a pass to plan."""
         to_plan = any(one.collection_id == collection_id and not one.unfinished for one in self._clusterings)
         return to_plan or bool(self._waiting.get(collection_id))
 
     def begin(self, collection_id: int, merge: Merge) -> None:
-        """The merge waits no more."""
+        """Remove a merge from the queue."""
         self._waiting[collection_id].remove(merge)
 
     def forget(self, collection_id: int) -> None:
-        """The collection is gone: nothing is left to do for it."""
+        """Discard the queued work of a dropped collection."""
         self._clusterings = [one for one in self._clusterings if one.collection_id != collection_id]
         for merge in self._waiting.pop(collection_id, ()):
             self.completed(merge, ())
 
     def completed(self, merge: Merge, outputs: Sequence[SegmentEntry]) -> None:
-        """The merge has made these segments. Of none, whoever asks is told what others had made of its inputs, or 0."""
+        """Record a merge's outputs. Without any, the status reports the last successor of its inputs, or 0."""
         for segment_id in merge.segment_ids if outputs else ():
             self._successors[segment_id] = tuple(outputs)
         while len(self._successors) > REPLACED_KEPT_MAX:
@@ -212,7 +218,7 @@ class Compactions:
             clustering.unfinished -= 1
 
     def failed(self, merge: Merge) -> None:
-        """The merge was given up."""
+        """Record that a merge was abandoned."""
         progress = self._progress.get(merge.compaction_id)
         if progress is not None:
             progress.failed += 1
@@ -224,11 +230,11 @@ class Compactions:
         return [one for one in self._clusterings if (one.like.compaction_id, one.like.vchannel) == kind]
 
     def ended(self, vchannels: Collection[str]) -> tuple[MergeOutcome, ...]:
-        """What was merged lately in these shards, whoever wanted it."""
+        """Return the recent merges of these shards, both manual and automatic."""
         return tuple(outcome for vchannel, outcome in self._ended if vchannel in vchannels)
 
     def state(self, compaction_id: int) -> CompactionState:
-        """How far the request is."""
+        """Return a manual compaction's progress."""
         progress = self._progress.get(compaction_id)
         if progress is None:
             return CompactionState(CompactionStatus.COMPLETED)

@@ -1,11 +1,11 @@
-"""Data nodes and the tasks that run on them: each takes as many long ones at once as it has slots, and beside them as
-many short ones (`nodes/task_cost.py`).
+"""Assigns tasks to data node slots.
 
-A waiting task's turn is given by the time at which it would have ended had it begun at once. So a short task goes
-before a long one that came a little earlier, and no task waits for ever.
+Each node concurrently runs one long task per slot, plus the same number of short tasks (`nodes/task_cost.py`). Waiting
+tasks are ordered by arrival time plus estimated duration, so a short task overtakes a slightly earlier long one, and no
+task starves.
 
-A task whose node dies, or sleeps until its lease has ended, is run again on another one under another token, which is
-in the names of the files it writes: the first attempt may still go on, and nobody will ever name what it wrote.
+If a node crashes, or pauses until its lease expires, its task reruns on another node under a new token, which is part
+of the output file names. The first attempt may still be running, but no manifest will ever reference its files.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ RETRY_S: Final = 0.5
 
 @dataclass(slots=True)
 class _Lane:
-    """Long tasks, or short ones. `running`: how many, by node; `waiting`: whose turn is when, earliest first."""
+    """The queue of long or of short tasks. `running`: task count by node. `waiting`: priorities, earliest first."""
 
     running: dict[int, int] = field(default_factory=dict)
     waiting: list[tuple[float, int]] = field(default_factory=list)
 
 
 class Workers:
-    """See the module's head."""
+    """Runs tasks on data nodes, and retries them elsewhere if a node fails."""
 
     def __init__(self, context: CoordinatorContext, peers: Peers, given_up: Callable[[str, str], None]) -> None:
-        """`given_up` hears the shard and token of an attempt whose files nobody will ever name."""
+        """`given_up` receives the shard and token of each attempt whose files will never be committed."""
         self._context = context
         self._given_up = given_up
         self._runtime = context.runtime
@@ -63,8 +63,11 @@ class Workers:
         begin: Callable[[Data, str], Coroutine[Any, Any, T]],
         others: Iterable[str] = (),
     ) -> T:
-        """The outcome of a task on a shard: `begin` starts it on a node under a token. UnavailableError when there is
-        no node, or every one that was tried has left. `others`: shards for which it also writes files."""
+        """Run a task for a shard and return its result. `begin` starts it on a node under a token.
+
+        `others` are further shards for which it writes files. Raises UnavailableError if there is no data node or every
+        attempt's node failed.
+        """
         lane = self._lanes[is_short(estimated_s)]
         self._arrivals += 1
         turn = (self._runtime.clock.monotonic_s() + estimated_s, self._arrivals)
@@ -93,9 +96,12 @@ class Workers:
         definition: IndexDefinition,
         newest: Callable[[], Coroutine[Any, Any, tuple[Collection, SegmentEntry] | None]],
     ) -> IndexFile | None:
-        """An index of a segment. `newest` tells the collection and the segment's entry when a node has room for it;
-        None, which is the answer then, where the index is no longer wanted. IndexBuildError where it cannot be built,
-        or not so that this process reads it."""
+        """Build a segment's index on a data node.
+
+        Once a slot is free, `newest` returns the current collection and segment entry, or None if the index is no
+        longer needed; the result is then None too. Raises IndexBuildError if the build fails or produces a file that
+        this process cannot read.
+        """
 
         async def begin(node: Data, token: str) -> IndexFile | None:
             found = await newest()
@@ -116,7 +122,7 @@ class Workers:
         file = await self.run(vchannel, estimated_s, begin)
         if file is None or is_readable(file):
             return file
-        # Built by a node of another release: what it builds would be built again for ever.
+        # Built by a node of another release. Accepting it would cause endless rebuilds.
         self.give_up(vchannel, (file.file,))
         raise IndexBuildError(f"the coordinator does not read version {file.version} of {file.resolved_type} files")
 
@@ -125,13 +131,13 @@ class Workers:
             self._given_up(vchannel, token)
 
     def give_up(self, vchannel: str, files: Iterable[FileRef]) -> None:
-        """The commit of a task's files was refused for good."""
+        """Report a task's files as garbage because their commit was permanently rejected."""
         for token in {paths.token_of(file.key) for file in files}:
             if token is not None:
                 self._given_up(vchannel, token)
 
     async def _take(self, lane: _Lane, turn: tuple[float, int]) -> int:
-        """A node with a free slot, the least busy one; waits for it and for whose turn is earlier."""
+        """Wait for this task's turn and a free slot, and return the least busy node."""
         running = lane.running
         insort(lane.waiting, turn)
         leave = self._peers.changes.subscribe(self._freed.set)

@@ -1,4 +1,4 @@
-"""Properties and schemas after a definition has changed them."""
+"""Applies alter requests to properties and schemas."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ FieldOrStruct = TypeVar("FieldOrStruct", FieldSchema, StructSchema)
 
 
 def altered(old: Mapping[str, str], properties: Mapping[str, str], delete_keys: tuple[str, ...]) -> dict[str, str]:
-    """Properties after an alter call."""
+    """Return the properties after an alter request."""
     return {key: value for key, value in {**old, **properties}.items() if key not in delete_keys}
 
 
 def with_altered_field(schema: CollectionSchema, request: AlterPropertiesRequest) -> CollectionSchema:
-    """The schema after an alter call of a field or of an array of structs."""
+    """Return the schema after altering a field or a struct array."""
     fields = tuple(_altered_field(field, request) for field in schema.fields)
     structs = tuple(_altered(struct, request) if struct.name == request.field else struct for struct in schema.structs)
     return msgspec.structs.replace(schema, fields=fields, structs=structs)
 
 
 def _altered_field(field: FieldSchema, request: AlterPropertiesRequest) -> FieldSchema:
-    """Parts of an array of structs share its capacity."""
+    """Alter a field. Sub-fields of a struct array share its capacity."""
     if field.name == request.field:
         return _altered(field, request)
     if field.struct_name == request.field and CAPACITY_PROPERTY in request.properties:
@@ -39,14 +39,14 @@ def _altered_field(field: FieldSchema, request: AlterPropertiesRequest) -> Field
 
 
 def _altered(one: FieldOrStruct, request: AlterPropertiesRequest) -> FieldOrStruct:
-    """The description is one of the properties there."""
+    """Alter a field's or struct's parameters. The description arrives as one of the properties."""
     params = altered(one.type_params, request.properties, request.delete_keys)
     description = params.pop(FIELD_DESCRIPTION_PROPERTY, one.description)
     return msgspec.structs.replace(one, type_params=params, description=description)
 
 
 def with_dynamic_field(schema: CollectionSchema) -> CollectionSchema:
-    """The schema with the dynamic field switched on."""
+    """Return the schema with the dynamic field enabled."""
     dynamic = FieldSchema(
         field_id=schema.next_field_id, name=DYNAMIC_FIELD_NAME, data_type=DataType.JSON, is_dynamic=True
     )
@@ -54,6 +54,6 @@ def with_dynamic_field(schema: CollectionSchema) -> CollectionSchema:
 
 
 def without_dynamic_field(schema: CollectionSchema) -> CollectionSchema:
-    """The schema with it switched off. What it held is gone: switched on again, it is another field."""
+    """Return the schema with the dynamic field disabled. Its data is lost: re-enabling creates a new field."""
     gone = {field.field_id for field in schema.fields if field.is_dynamic}
     return msgspec.structs.replace(schema.without(gone), enable_dynamic_field=False)

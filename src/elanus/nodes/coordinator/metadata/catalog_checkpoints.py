@@ -1,11 +1,12 @@
-"""The catalog as an object, written after definitions have changed: with the manifests that its pointers name, all that
-is needed to rebuild a meta store that was lost. The log has what was defined since the newest (`definition_log`), and
-keeps it until it is told that a snapshot knows it.
+"""Writes catalog checkpoints to the object store after DDL.
 
-A snapshot costs as much as the catalog is large, and definitions may come in thousands: those that come while one is
-being written, or in the pause after it, share the next. The pause grows with the cost, so that this never takes more
-than a small share of the coordinator's time. A definition is answered without waiting for its snapshot. A lead begins
-with one, as the lead before may have ended before its last. The newest few are kept.
+A checkpoint and the manifests that its pointers reference suffice to rebuild a lost meta store. The WAL holds the DDL
+since the newest checkpoint (`ddl_log`), and retains it until a checkpoint covers it.
+
+A checkpoint's cost grows with the catalog, and DDL operations can come in thousands, so those that arrive during a
+write or the following pause share the next checkpoint. The pause is proportional to the write time, which keeps
+checkpoints to a small share of the coordinator's time. DDL returns without waiting for its checkpoint. Each leader
+starts with one, since its predecessor may have ended before writing its last. The newest few are retained.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from elanus.objects import paths
 KEPT: Final = 4
 PAUSE_S: Final = 1.0
 PAUSE_SHARE: Final = 20
-"""A pause is so many times as long as the writing before it."""
+"""The pause after a checkpoint, as a multiple of its write time."""
 FIRST_S_MAX: Final = 20.0
-"""So long the first definition of a store waits for a snapshot."""
+"""How long a store's first DDL operation waits for the first checkpoint."""
 
 
 class CatalogSnapshots:
-    """See the module's head."""
+    """Writes catalog checkpoints in the background and deletes old ones."""
 
     def __init__(self, context: CoordinatorContext, ids: IdAllocator, guard: Compare) -> None:
         self._context = context
@@ -41,22 +42,22 @@ class CatalogSnapshots:
         self._loop = Loop(context.runtime, "catalog snapshots", self._write_and_rest, Pace(), context.events)
 
     def mark(self) -> None:
-        """A definition has changed."""
+        """Schedule a checkpoint because the catalog has changed."""
         self._loop.wake()
 
     def start(self) -> None:
-        """Write now, and whenever something has changed."""
+        """Write a checkpoint now and after every change."""
         self._loop.start(at_once=True)
 
     async def wait_first(self) -> None:
-        """Return when there is a snapshot. UnavailableError when none can be written."""
+        """Wait until a checkpoint exists. Raises UnavailableError if none can be written in time."""
         if self._are_there.is_set():
             return
         if await fetch(self._context.meta, SavedDefinition, SAVED_DEFINITION) is None:
             try:
                 await self._context.runtime.tasks.timeout(FIRST_S_MAX, self._are_there.wait())
             except TimeoutError:
-                raise UnavailableError("the object store takes no snapshot of the catalog") from None
+                raise UnavailableError("no snapshot of the catalog could be written to the object store") from None
         self._are_there.set()
 
     async def _write_and_rest(self) -> None:

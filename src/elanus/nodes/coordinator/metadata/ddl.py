@@ -1,18 +1,18 @@
-"""DDL that concerns shards: intent, a record in every shard's log, catalog commit with the intent's end, answer.
+"""Crash-safe DDL on shards: store an intent, log a record in every shard's WAL, then commit to the catalog.
 
-Each step is idempotent, so whoever is coordinator can replay an intent from its beginning: records carry the intent and
-its id, the commit compares what it replaces, and an intent that is gone has been committed. One intent is open at a
-time: a step that fails for now (a log that is being opened again, a full disk) is repeated until it succeeds, and
-nothing else is changed meanwhile.
+The commit removes the intent, and only then does the call return. Each step is idempotent, so any leader can replay an
+intent from the start: WAL records carry the intent and its id, the commit compares the records that it replaces, and an
+intent that no longer exists has been committed. Only one intent is open at a time. A step that fails transiently (a WAL
+being reopened, a full disk) is retried until it succeeds, and no other change runs meanwhile.
 
-An intent that lies open while nobody carries it would be carried out by the next coordinator, on a catalog that it was
-not made for: a second partition of one name, of which a drop leaves one. So whoever cannot carry his intent to its end,
-or does not know whether it was written, begins nothing more and gives his lead up: the intent's transaction names his
-term, and in the next one it stands or never will.
+An abandoned intent would be applied by the next leader to a catalog that it was not written for, creating for example
+two partitions of one name, of which a drop removes only one. So a coordinator that cannot complete its intent, or does
+not know whether it was stored, starts nothing else and steps down. The intent's transaction is guarded by its term, so
+in the next term the intent either exists or never will.
 
-An intent that the next coordinator cannot carry to its end either must not keep it from serving all the rest. A
-creation or a change of the schema is taken back: what shards were told of it is undone. Any other is set aside: it is
-tried again by each later coordinator, and until then the collection can be dropped, and not be changed in its shards.
+An intent that the next leader cannot complete either must not keep it from serving everything else. A creation or a
+schema change is rolled back, including in the shards. Any other intent is set aside and retried by each later leader;
+until it succeeds, the collection can be dropped but accepts no other shard-level DDL.
 """
 
 from __future__ import annotations
@@ -89,13 +89,13 @@ from elanus.objects.checksums import read_verified
 
 RETRY_S: Final = 0.5
 DEFINITION_BYTES_MAX: Final = META_VALUE_BYTES_MAX - 16 * KIB
-"""Of a collection, so that later intents about it, such as its drop, find room for what they add."""
+"""Maximum size of a collection record, leaving headroom for what later intents, such as its drop, add."""
 CHANGE_BYTES_MAX: Final = TRANSACTION_BYTES_MAX - 64 * KIB
-"""Of a collection and its schema, which are stored in one transaction with the pointers of its shards."""
+"""Maximum size of a collection record plus its schema, which share a transaction with the shard pointers."""
 
 
 class ShardDdl:
-    """Runs intents. `owners` are the streaming nodes that own pchannels."""
+    """Executes DDL intents. `owners` are the streaming nodes that own the pchannels."""
 
     def __init__(
         self,
@@ -116,13 +116,16 @@ class ShardDdl:
         self._manifests = context.manifests
         self._is_in_doubt = False
         self._aside: dict[int, str] = {}
-        """Collections with an intent that cannot be carried to its end, and why."""
+        """The failure reason for each collection with an intent that was set aside."""
 
     async def begin(self, intent_id: int, body: Body, also: Transaction | None = None) -> None:
-        """Write the intent, and `also` with it, and carry it to its end. UnavailableError once an intent is in doubt;
-        OutcomeUnknownError when the next coordinator will tell."""
+        """Store an intent, atomically with `also`, and run it to completion.
+
+        Raises UnavailableError if an earlier intent is in doubt, or OutcomeUnknownError if the next leader decides the
+        outcome.
+        """
         if self._is_in_doubt:
-            raise UnavailableError("the coordinator gives its lead up")
+            raise UnavailableError("the coordinator is stepping down; it is safe to retry")
         reason = "" if isinstance(body, DropCollection) else self._aside.get(collection_of(body), "")
         if reason:
             raise RequestError(
@@ -141,19 +144,19 @@ class ShardDdl:
             await self._carry(intent)
         except FencedError as error:
             self.doubt()
-            raise OutcomeUnknownError(f"the next coordinator carries it on: {error.message}") from error
+            raise OutcomeUnknownError(f"the next coordinator will continue the operation: {error.message}") from error
         except ElanusError:
             self.doubt()
             raise
 
     def doubt(self) -> None:
-        """Begin nothing more and give the lead up: nobody here knows what the catalog is."""
+        """Reject further DDL and step down, because the catalog's state is unknown."""
         self._is_in_doubt = True
-        with suppress(UnavailableError):  # The lead has ended already.
+        with suppress(UnavailableError):  # Leadership has already ended.
             self._context.runtime.tasks.spawn(_give_up(), name="give up the lead")
 
     async def finish_all(self) -> None:
-        """Carry on whatever predecessors left, in order."""
+        """Complete the intents that earlier leaders left open, in order."""
         for stored in await fetch_all(self._meta, Intent, INTENTS):
             try:
                 await self._carry(stored.record)
@@ -163,7 +166,7 @@ class ShardDdl:
                 await self._do_without(stored.record, error.message)
 
     async def _carry(self, intent: Intent) -> None:
-        """To its end, however often that takes."""
+        """Run an intent to completion, retrying after transient errors."""
         is_first = True
         while True:
             try:
@@ -179,7 +182,7 @@ class ShardDdl:
             await self._context.runtime.clock.sleep(RETRY_S)
 
     async def finish(self, intent: Intent) -> None:
-        """Do all steps of an intent that are still to do."""
+        """Run an intent's remaining steps."""
         body = decode_body(intent)
         if not isinstance(body, CreateCollection | RestoreCollections) and not self._is_there(body.collection_id):
             await self._commit(intent, Transaction())  # Dropped since the intent was set aside.
@@ -205,9 +208,9 @@ class ShardDdl:
         known = self._catalog.collections.get(collection_id)
         return known is not None and known.record.state is CollectionState.CREATED
 
-    # --- what cannot be carried -------------------------------------------------------------------------------------
+    # --- intents that cannot complete -------------------------------------------------------------------------------
     async def _do_without(self, intent: Intent, reason: str) -> None:
-        """Take an intent back, or set it aside."""
+        """Roll an intent back, or set it aside."""
         events, fields = self._context.events, {"intent": intent.kind, "collection": intent.collection_id}
         try:
             with contained(self._context.runtime.tasks, f"taking back {intent.kind} {intent.intent_id}"):
@@ -218,18 +221,18 @@ class ShardDdl:
         except ElanusError as error:
             if error.action is Action.FENCED:
                 raise
-            reason = f"{reason}; nor taken back: {error.message}"
+            reason = f"{reason}; the rollback also failed: {error.message}"
         events.error("ddl.set_aside", **fields, error=reason)
         if intent.collection_id:
             self._aside[intent.collection_id] = reason
 
     async def _take_back(self, intent: Intent) -> bool:
-        """Whether that is possible."""
+        """Roll an intent back. Return False if its kind does not support rollback."""
         match decode_body(intent):
             case CreateCollection() as body:
                 await self._take_back_creation(intent, body.collection)
             case CreatePartition():
-                await self._commit(intent, Transaction())  # Shards may know a number that nobody will name.
+                await self._commit(intent, Transaction())  # Shards may retain an id that is never used.
             case AlterSchema() as body:
                 await self._take_back_schema(intent, body.schema)
             case _:
@@ -244,12 +247,13 @@ class ShardDdl:
             intent_id=await self._definitions.next_number(),
         )
         for vchannel in collection.vchannels:
-            with suppress(ChannelNotAvailableError):  # It never heard of the collection.
+            with suppress(ChannelNotAvailableError):  # The node never learned of the collection.
                 await self._tell(msgspec.structs.replace(change, vchannel=vchannel))
         await self._commit(intent, create(Dropped(collection_id=collection.collection_id)))
 
     async def _take_back_schema(self, intent: Intent, schema: CollectionSchema) -> None:
-        """By another change, to what the catalog has: shards may know the newer schema, and rows of it."""
+        """Roll back with another change to the catalog's schema, since shards may hold the newer schema and
+        its rows."""
         stored, known = await fetch(self._meta, Intent, intent.key), self._catalog.collections[intent.collection_id]
         if stored is None:
             return
@@ -269,13 +273,13 @@ class ShardDdl:
 
     # --- steps ------------------------------------------------------------------------------------------------------
     async def _tell(self, change: ShardChange) -> Position:
-        """Have the owner of its shard log the change and apply it."""
+        """Have the shard's owner log and apply the change."""
         return await self._owners.ask(
             pchannel_of(change.vchannel), lambda owner: owner.apply_change(change, self._term)
         )
 
     async def _log(self, intent: Intent, vchannels: tuple[str, ...], change: ShardChange) -> list[Position]:
-        """The change in every shard's log."""
+        """Log the change in every shard's WAL and return its positions."""
 
         async def log(vchannel: str) -> Position:
             return await self._tell(
@@ -318,7 +322,7 @@ class ShardDdl:
             await self._owners.ask(pchannel_of(manifest.vchannel), partial(_set_target, target))
 
     async def _restore(self, intent: Intent, body: RestoreCollections) -> None:
-        """Make what is not there yet, one collection after the other."""
+        """Create the restore's missing databases and collections, one at a time."""
         context = self._context
         data = await read_verified(context.runtime, context.objects, body.file)
         moment = decode_moment(data, body.file.key)
@@ -361,7 +365,7 @@ class ShardDdl:
         await run(self._meta, await self._definitions.logged(transaction, vchannel), (self._guard,))
 
     async def _pass_timestamp(self, pchannel: str, timestamp: int) -> None:
-        """Let records of the channel be newer than what is restored."""
+        """Advance the channel so that its new records are newer than the restored data."""
         await self._owners.ask(pchannel, lambda owner: owner.pass_timestamp(pchannel, timestamp))
 
     async def _drop_collection(self, intent: Intent, body: DropCollection) -> None:
@@ -414,7 +418,7 @@ class ShardDdl:
     async def _alter_schema(self, intent: Intent, body: AlterSchema) -> None:
         stored = self._catalog.collections[body.collection_id]
         collection = stored.record
-        if collection.schema.version >= body.schema.version:  # The answer to the commit was lost.
+        if collection.schema.version >= body.schema.version:  # The commit succeeded, but its reply was lost.
             return await self._commit(intent, Transaction())
         change = ShardChange(
             vchannel="",
@@ -459,7 +463,7 @@ class ShardDdl:
     async def _commit_without(
         self, intent: Intent, collection: Collection, partition_ids: set[int], changed: Transaction
     ) -> None:
-        """The change with the intent's end and manifests that hold nothing of these partitions, at once."""
+        """Atomically commit the change, remove the intent, and remove these partitions from the manifests."""
         open_intent = await fetch(self._meta, Intent, intent.key)
         if open_intent is None:
             return
@@ -471,8 +475,10 @@ class ShardDdl:
 
 
 def check_size(collection: Collection) -> None:
-    """Refuse what the metadata store would not take: an intent that has begun must end, here or at the next
-    coordinator. BadParameterError."""
+    """Raise BadParameterError if the records are too large for the meta store.
+
+    Checked in advance, because a stored intent must be able to complete.
+    """
     record_bytes = len(encode(collection))
     schema_bytes = len(encode(SchemaVersion(collection_id=collection.collection_id, schema=collection.schema)))
     for size_bytes, most in ((record_bytes, DEFINITION_BYTES_MAX), (record_bytes + schema_bytes, CHANGE_BYTES_MAX)):
@@ -484,7 +490,7 @@ def check_size(collection: Collection) -> None:
 
 
 def with_schema(collection: Collection, change: AlterSchema) -> Collection:
-    """The collection's record after the change."""
+    """Return the collection's record after the schema change."""
     known = {field.field_id for field in change.schema.fields}
     indexes = tuple(index for index in collection.indexes if index.field_id in known)
     return msgspec.structs.replace(
@@ -507,7 +513,7 @@ def _creation(collection: Collection) -> ShardChange:
 
 
 def _restored(manifest: Manifest, position: Position, timestamp: int, intent_id: int) -> Manifest:
-    """The first manifest of a shard with segments: all is older than the record that creates it."""
+    """Return a restored shard's first manifest. All its data is older than the shard's creation record."""
     return Manifest(
         vchannel=manifest.vchannel,
         collection_id=manifest.collection_id,
@@ -523,8 +529,8 @@ def _restored(manifest: Manifest, position: Position, timestamp: int, intent_id:
 
 
 async def _give_up() -> None:
-    """What ends a lead (`base.scope`)."""
-    raise FencedError("the catalog is in doubt: another term decides")
+    """End the leadership by raising FencedError in its task scope (`base.runtime.task_scope`)."""
+    raise FencedError("the catalog's state is unknown; the next leader will reload it")
 
 
 async def _set_target(target: ShardTarget, owner: Streaming) -> None:
@@ -532,7 +538,7 @@ async def _set_target(target: ShardTarget, owner: Streaming) -> None:
 
 
 def without_partitions(partition_ids: set[int]) -> Callable[[Manifest], Manifest]:
-    """What the drop of partitions makes of a manifest."""
+    """Return the manifest edit that drops these partitions."""
 
     def edit(manifest: Manifest) -> Manifest:
         return msgspec.structs.replace(

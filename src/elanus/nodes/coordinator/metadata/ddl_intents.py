@@ -1,7 +1,7 @@
-"""What a DDL intent says, enough to carry it to its end after any crash.
+"""DDL intents: each holds enough to complete its operation after any crash.
 
-An intent is written before the first log record and removed by the transaction that commits its outcome. Its id is on
-every record it logs; a shard ignores ids not above the last it applied, so that replaying an intent is harmless.
+An intent is stored before the first WAL record and removed by the transaction that commits its result. Each of its WAL
+records carries its id. A shard ignores ids up to the last one that it applied, so replaying an intent is harmless.
 """
 
 from __future__ import annotations
@@ -42,8 +42,11 @@ class DropPartition(msgspec.Struct, frozen=True, tag="drop_partition"):
 
 
 class AlterSchema(msgspec.Struct, frozen=True, tag="alter_schema"):
-    """Let all shards know the new schema, then the record; `timestamp` becomes the time of its last change. `index`
-    comes with the schema; those of fields that go leave with it."""
+    """Send the new schema to all shards, then update the record.
+
+    `timestamp` becomes the collection's update time. `index` is added with the schema; the indexes of dropped fields
+    are removed.
+    """
 
     collection_id: int
     schema: CollectionSchema
@@ -61,7 +64,7 @@ class TruncateCollection(msgspec.Struct, frozen=True, tag="truncate_collection")
 
 
 class RestoreCollections(msgspec.Struct, frozen=True, tag="restore_collections"):
-    """Make everything that the restore's file (`meta.moments`) says."""
+    """Create everything in the restore's backup manifest (`meta.backup_manifest`)."""
 
     restore_id: int
     file: FileRef
@@ -80,18 +83,17 @@ _DECODER = msgspec.msgpack.Decoder(Body)
 
 
 def encode_body(body: Body) -> bytes:
-    """Bytes for `Intent.body`."""
+    """Encode a value for `Intent.body`."""
     return msgspec.msgpack.encode(body)
 
 
 def decode_body(intent: Intent) -> Body:
-    """The inverse."""
     body: Body = _DECODER.decode(intent.body)
     return body
 
 
 def collection_of(body: Body) -> int:
-    """The collection an intent is about; 0 for one about several."""
+    """Return the id of the intent's collection, or 0 if it affects several."""
     match body:
         case CreateCollection():
             return body.collection.collection_id

@@ -1,14 +1,14 @@
-"""Each change of the catalog stands in the log before the metadata store has it: from its last snapshot on, the catalog
-can be made again (`app.rebuild`).
+"""Logs each catalog change in the WAL before it commits, so the catalog can be rebuilt from its last checkpoint.
 
-A definition is the catalog's part of a transaction, under a number of its own. It goes into the channel of the data
-that it concerns, among the writes, or into the first channel where it concerns no collection. One that concerns shards
-is logged when all of them have their own records of it: whoever finds it knows that it can be finished.
+A `Definition` record holds the catalog part of a transaction under a unique number. It is written, among the data
+writes, to the channel of the collection that it affects, or to the first channel if there is none. A change to shards
+is logged only after all of them have their own records of it, so a rebuild (`app.admin.rebuild`) that finds it knows it
+can be completed.
 
-Between the log and the commit the lead may end, or the commit may be refused. Such a record counts no more as soon as
-another definition is committed: that one names the last before it that was.
+Leadership may end between logging and committing, or the commit may be rejected. Such a record becomes void once
+another change commits, because each record names the last committed one before it.
 
-A snapshot is what the log goes on from. So the first definition of a store waits for the first snapshot.
+Replay starts from a checkpoint, so a store's first DDL operation waits for the first checkpoint.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapsho
 from elanus.nodes.protocols.transport import NotOfferedError
 
 LOGGED_S_MAX: Final = 20.0
-"""So long a definition waits for a channel that is being opened again."""
+"""How long a DDL operation waits for a channel to reopen."""
 RETRY_S: Final = 0.1
 
 
 class DefinitionLog:
-    """See the module's head. `first_channel` takes what concerns no collection. Not for two definitions at once."""
+    """Appends catalog changes to the WAL, one at a time. `first_channel` takes those that affect no collection."""
 
     def __init__(
         self,
@@ -52,12 +52,15 @@ class DefinitionLog:
         self._term = term
 
     async def next_number(self) -> int:
-        """One above those of all definitions and intents so far."""
+        """Allocate a number above those of all earlier DDL records and intents."""
         return (await self._ids.allocate(1)).first
 
     async def logged(self, transaction: Transaction, vchannel: str = "") -> Transaction:
-        """Log what the transaction defines; returned is what to commit in its place. `vchannel`: a shard of the
-        collection that it concerns. UnavailableError, DiskFullError, MetaLimitError: nothing was done."""
+        """Log a transaction's catalog changes, and return the transaction to commit in its place.
+
+        `vchannel` is a shard of the affected collection. After UnavailableError, DiskFullError or MetaLimitError
+        nothing was done.
+        """
         values = {one.key: one.value for one in transaction.operations if isinstance(one, Put)}
         defined = {key: value for key, value in values.items() if key.startswith(DEFINED)}
         gone = (one.key for one in transaction.operations if not isinstance(one, Put))
@@ -74,12 +77,12 @@ class DefinitionLog:
         )
         mark = LastDefinition(number=definition.number)
         marked = transaction + Transaction((), (Put(mark.key, encode(mark)),))
-        validate(marked.compares, marked.operations)  # What is logged must be possible.
+        validate(marked.compares, marked.operations)  # Never log a change that cannot commit.
         await self._snapshots.wait_first()
         try:
             await self._append(definition)
         except NotOfferedError as error:
-            # The owner is of an older release: until it is replaced, the metadata store and the next snapshot have it.
+            # The owner runs an older release. Until it is upgraded, only the meta store and checkpoints have this.
             self._context.events.info("definition.not_logged", error=error.message)
         return marked
 
@@ -97,5 +100,5 @@ class DefinitionLog:
                 if error.action not in PASSING:
                     raise
                 if clock.monotonic_s() >= end_s:
-                    raise UnavailableError(f"the log takes no definition now: {error.message}") from error
+                    raise UnavailableError(f"the WAL cannot accept DDL now: {error.message}") from error
             await clock.sleep(RETRY_S)

@@ -29,6 +29,11 @@ TEXT_BYTES_MAX: Final = REQUEST_BYTES_MAX
 """Also applies to imports: a text too large for a request is not accepted from a file either."""
 ARRAY_CAPACITY_MAX: Final = 4096
 JSON_BYTES_MAX: Final = 65536
+JSON_DEPTH_MAX: Final = 256
+"""Nesting levels in a JSON value, and steps in a path into one."""
+GEOMETRY_DEPTH_MAX: Final = 64
+FILLED_BYTES_MAX: Final = 256 * MIB
+"""Nulls and defaults that the server fills in for one write."""
 COLLECTION_COUNT_MAX: Final = 65536
 DATABASE_COUNT_MAX: Final = 64
 USER_COUNT_MAX: Final = 100

@@ -48,7 +48,7 @@ class LeaseGoneError(ElanusError):
 class MetaLimitError(ElanusError):
     """A key, value or transaction exceeds the store's bounds. Nothing was done."""
 
-    code = 5
+    code = 1100
     action: ClassVar[Action] = Action.FIX_REQUEST
 
 
@@ -228,6 +228,9 @@ def validate(compares: Iterable[Compare], operations: Sequence[Operation]) -> No
             raise MetaLimitError(f"a meta key must have 1 to {KEY_BYTES_MAX} bytes: {key[:64]!r}")
     sizes = [len(operation.value) for operation in operations if isinstance(operation, Put)]
     if sizes and max(sizes) > META_VALUE_BYTES_MAX:
-        raise MetaLimitError(f"a meta value of {max(sizes)} bytes; at most {META_VALUE_BYTES_MAX} are stored")
+        raise MetaLimitError(
+            f"the metadata record would have {max(sizes)} bytes, at most {META_VALUE_BYTES_MAX} are stored: "
+            "shorten its properties, labels or descriptions"
+        )
     if sum(sizes) + sum(len(key.encode()) for key in keys) > TRANSACTION_BYTES_MAX:
         raise MetaLimitError(f"a meta transaction of {sum(sizes)} bytes; at most {TRANSACTION_BYTES_MAX} are stored")

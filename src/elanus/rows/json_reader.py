@@ -16,6 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from elanus.base.limits import MIB
+from elanus.model.nesting import in_strings
 from elanus.rows.from_json import WrittenValueError
 
 PIECE_BYTES: Final = 4 * MIB
@@ -23,7 +24,7 @@ OBJECT_BYTES_MAX: Final = 64 * MIB
 """Of one row."""
 _HEAD_BYTES: Final = 4096
 _LIST: Final = re.compile(rb'(?:\xef\xbb\xbf)?\s*(\{\s*"rows"\s*:\s*)?\[')
-_QUOTE, _BACKSLASH, _OPENING = ord('"'), ord("\\"), ord("{")
+_OPENING: Final = ord("{")
 _STEPS: Final = np.zeros(256, np.int8)
 _STEPS[[ord(one) for one in "[{"]] = 1
 _STEPS[[ord(one) for one in "]}"]] = -1
@@ -91,7 +92,7 @@ def _decoded(text: memoryview, row: int, decode: Callable[[memoryview], dict[str
 def object_spans(piece: npt.NDArray[np.uint8], first: int = 0) -> Spans:
     """The whole objects in a piece that begins between two. `first`: the number of its first object, for errors."""
     steps = _STEPS[piece]
-    steps[_in_texts(piece)] = 0
+    steps[in_strings(piece)] = 0
     depth = np.cumsum(steps, dtype=np.int32)
     below = np.flatnonzero(depth < 0)
     closed = int(below[0]) if len(below) else -1
@@ -110,17 +111,3 @@ def object_spans(piece: npt.NDArray[np.uint8], first: int = 0) -> Spans:
             f"row {first + int(np.searchsorted(ends, at, side='right'))} is no JSON object: {shown!r}"
         )
     return Spans(starts, ends, closed)
-
-
-def _in_texts(piece: npt.NDArray[np.uint8]) -> npt.NDArray[np.bool_]:
-    """The bytes of texts, from the first quote on, without the last one."""
-    quotes = piece == _QUOTE
-    escapes = piece == _BACKSLASH
-    if escapes.any():
-        # A quote after an odd number of backslashes is part of the text.
-        places = np.flatnonzero(quotes)
-        others = np.maximum.accumulate(np.where(escapes, -1, np.arange(len(piece))))
-        before = places - 1
-        runs = np.where(before >= 0, before - others[before], 0)
-        quotes[places[runs % 2 == 1]] = False
-    return np.logical_xor.accumulate(quotes)

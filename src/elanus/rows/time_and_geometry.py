@@ -80,7 +80,9 @@ def stored_shapes(values: Any, valid: npt.NDArray[np.bool_] | None) -> pa.Array 
     converted = geometry.from_texts(values, valid) if is_text else geometry.from_bytes(values, valid)
     if converted.wrong >= 0:
         shown = str(values[converted.wrong])[:64] if is_text else "bytes"
-        raise BadParameterError(f"syntax error: row {converted.wrong} is not a valid geometry: {shown}")
+        raise BadParameterError(
+            f"syntax error: row {converted.wrong} is not a valid geometry: {shown}{converted.explanation}"
+        )
     return converted.values
 
 

@@ -16,10 +16,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.base.limits import JSON_BYTES_MAX
+from elanus.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Values, arrow_type
 from elanus.model.elements import given, with_nulls
 from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.nesting import first_too_deep
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
@@ -201,6 +202,8 @@ def _json(field: FieldSchema, column: Column) -> pa.Array:
         # Node's client sends a null so, and says that it is there.
         values = pc.if_else(pa.array(is_empty), pa.scalar(b"null", pa.large_binary()), values)
     present = values if column.valid is None else values.filter(pa.array(column.valid))
+    if first_too_deep(present, JSON_DEPTH_MAX, ("[]", "{}"), has_strings=True) >= 0:
+        raise BadParameterError(f"field {field.name} contains JSON nested deeper than {JSON_DEPTH_MAX} levels")
     _check_json(field, present)
     return values
 

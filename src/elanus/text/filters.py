@@ -20,8 +20,9 @@ from elanus.text.characters import WHITE_SPACE
 from elanus.text.errors import AnalyzerError
 from elanus.text.optional_imports import library
 from elanus.text.parameters import Parameters, words
+from elanus.text.patterns import compiled_pattern
 from elanus.text.synonyms import synonym_table
-from elanus.text.tokens import Rewritten
+from elanus.text.tokens import Rewritten, check_expansion
 
 Change: TypeAlias = Callable[[pa.Array], Rewritten]
 
@@ -73,7 +74,9 @@ def expanding(parts: Callable[[str], Sequence[str]], packages: tuple[str, ...] =
 
     def apply(terms: pa.Array) -> Rewritten:
         found = [parts(term) for term in terms.to_pylist()]
-        sources = np.repeat(np.arange(len(found)), np.array([len(part) for part in found], np.int64))
+        counts = np.array([len(part) for part in found], np.int64)
+        check_expansion(len(found), int(counts.sum()))
+        sources = np.repeat(np.arange(len(found)), counts)
         return Rewritten(pa.array([term for part in found for term in part], pa.large_string()), sources)
 
     return TokenFilter(apply, packages)
@@ -86,6 +89,7 @@ def chained(filters: Sequence[TokenFilter]) -> TokenFilter:
         found = Rewritten(terms, np.arange(len(terms)))
         for filter in filters:
             new = filter.apply(found.terms)
+            check_expansion(len(terms), len(new.terms))
             found = Rewritten(new.terms, found.sources[new.sources])
         return found
 
@@ -201,15 +205,10 @@ def _stemmer(parameters: Parameters) -> TokenFilter:
 
 def _regex(parameters: Parameters) -> TokenFilter:
     """Patterns may look around, which RE2 does not offer; one that takes too long on a term is refused then."""
-    import regex
-
     expression = parameters.get("expr")
     if not isinstance(expression, str):
         raise AnalyzerError("regex filter expr should be string")
-    try:
-        search = regex.compile(expression).search
-    except regex.error as error:
-        raise AnalyzerError(f"regex filter expr {expression} is no regular expression: {error}") from None
+    search = compiled_pattern(expression).search
 
     def passes(term: str) -> bool:
         try:

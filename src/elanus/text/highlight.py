@@ -15,6 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
 from elanus.base.parse_int import whole_number
 from elanus.model.errors import BadParameterError
 from elanus.text.splitting import character_starts
@@ -111,12 +112,20 @@ def marked(texts: pa.Array, tokens: Tokens, wanted: Sequence[Collection[str]], h
     terms = tokens.terms.to_pylist()
     numbers = tokens.term_numbers.tolist()
     found = []
+    room, tag_length = OUTPUT_BYTES_MAX, max(map(len, how.pre_tags)) + max(map(len, how.post_tags))
     for row, text in enumerate(texts.to_pylist()):
         first, last = int(tokens.offsets[row]), int(tokens.offsets[row + 1])
         hits = [place for place in range(first, last) if terms[numbers[place]] in wanted[row]]
         characters = _character_numbers(text)
         spans = zip(characters[tokens.starts[hits]].tolist(), characters[tokens.ends[hits]].tolist(), strict=True)
-        found.append(_fragments(text, deque(_joined(spans)), how))
+        fragments = _fragments(deque(_joined(spans)), how)
+        room -= sum(min(span.end, len(text)) - span.start + len(marks) * tag_length for span, marks in fragments)
+        if room < 0:
+            raise BadParameterError(
+                f"the highlights would exceed {OUTPUT_BYTES_MAX // MIB} MiB: "
+                "use shorter tags, or fewer or smaller fragments"
+            )
+        found.append([_written(text, span, marks, how) for span, marks in fragments])
     return found
 
 
@@ -141,8 +150,9 @@ def _joined(spans: Iterable[tuple[int, int]]) -> list[_Span]:
     return joined
 
 
-def _fragments(text: str, spans: deque[_Span], how: Highlighting) -> list[str]:
-    fragments: list[str] = []
+def _fragments(spans: deque[_Span], how: Highlighting) -> list[tuple[_Span, list[_Span]]]:
+    """Return each fragment's extent and the marks in it."""
+    fragments: list[tuple[_Span, list[_Span]]] = []
     while spans and len(fragments) < how.fragment_count_max:
         start = max(0, spans[0].start - how.fragment_offset)
         end = start + how.fragment_size
@@ -150,7 +160,7 @@ def _fragments(text: str, spans: deque[_Span], how: Highlighting) -> list[str]:
         while spans and (not inside or spans[0].start <= end):
             inside.append(spans.popleft())
             end = max(end, inside[-1].end)
-        fragments.append(_written(text, _Span(start, end), inside, how))
+        fragments.append((_Span(start, end), inside))
     return fragments
 
 

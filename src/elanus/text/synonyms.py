@@ -11,6 +11,8 @@ from typing import Final
 
 from elanus.text.errors import AnalyzerError
 
+SYNONYM_PAIRS_MAX: Final = 1 << 20
+"""Pairs of a word and one of its synonyms in all rules of a filter."""
 _PART: Final = re.compile(r"\\(?P<escaped>=>|[,\\ ])|(?P<arrow>=>)|(?P<comma>,)|(?P<blank> +)|(?P<plain>[^\\,= ]+|=)")
 
 
@@ -18,8 +20,12 @@ def synonym_table(rules: Sequence[str], expands: bool) -> dict[str, tuple[str, .
     """What each word becomes, in the order of the rules. With `expands` a word is among its own synonyms; without, all
     words of a rule become its first one, and those before an arrow what stands behind it."""
     table: dict[str, dict[str, None]] = {}
+    pair_count = 0
     for rule in rules:
         left, right = _sides(rule)
+        pair_count += len(left) * (len(right) if right is not None else len(left) if expands else 1)
+        if pair_count > SYNONYM_PAIRS_MAX:
+            raise AnalyzerError(f"the synonym rules make more than {SYNONYM_PAIRS_MAX} pairs of words; shorten them")
         for word in left:
             same = left if expands else left[:1]
             own = [word] if expands else []

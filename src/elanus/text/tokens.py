@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -13,8 +13,21 @@ import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeated
 from elanus.model.columns import Rows
+from elanus.text.errors import TextError
 
 Numbers: TypeAlias = npt.NDArray[np.int32]
+EXPANSION_MAX: Final = 8
+EXPANSION_ALLOWANCE: Final = 1 << 20
+"""Filters may make `EXPANSION_MAX` tokens of each token on average, and this many more in one batch of texts."""
+
+
+def check_expansion(before: int, after: int) -> None:
+    """Raise TextError if filters turn `before` tokens into too many. Called before the new tokens are built."""
+    if after > EXPANSION_MAX * before + EXPANSION_ALLOWANCE:
+        raise TextError(
+            f"the analyzer's filters expand {before} tokens to {after}, more than {EXPANSION_MAX} for each: "
+            "use fewer synonyms or shorter texts"
+        )
 
 
 class Rewritten(NamedTuple):
@@ -73,6 +86,7 @@ class Tokens:
         token_counts = counts[self.term_numbers]
         ends = np.cumsum(token_counts)
         total = int(ends[-1]) if len(ends) else 0
+        check_expansion(len(self), total)
         firsts = (np.cumsum(counts) - counts)[self.term_numbers]
         places = np.arange(total) + repeated(firsts - ends + token_counts, token_counts)
         chosen = repeated(np.arange(len(self)), token_counts)

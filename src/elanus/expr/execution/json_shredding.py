@@ -35,6 +35,8 @@ from elanus.model.columns import Column, Mask, Rows
 
 BLOCK_ROWS: Final = 1 << 16
 PATH_TYPES_MAX: Final = 256
+TYPED_STEPS_MAX: Final = 32
+"""Longer paths are walked, because msgspec builds the decoder of a nested type recursively."""
 NARROW_FACTOR: Final = 8
 SCAN_ROWS_MIN: Final = 1 << 16
 """Fewer documents are decoded before numba is loaded."""
@@ -286,7 +288,7 @@ def decoded_values(column: Column, path: Path) -> list[Any]:
         documents = pc.if_else(pa.array(filled), documents, pa.scalar(b"null", documents.type))
     whole = pa.LargeListArray.from_arrays(pa.array([0, len(documents)], pa.int64()), documents)
     joined = pc.binary_join(whole, pa.scalar(b",", documents.type))[0].as_buffer()
-    if not all(_is_plain(step) for step in path):
+    if len(path) > TYPED_STEPS_MAX or not all(_is_plain(step) for step in path):
         return [_walk(document, path) for document in documents.to_pylist()]
     decoder, structs = _decoder(path)
     try:
@@ -350,14 +352,21 @@ def _whole(digits: str) -> int | float:
 
 
 def _printable(value: Any) -> Any:
-    """`value` with lone surrogates, which JSON may spell and UTF-8 may not, replaced."""
-    if isinstance(value, str):
-        return value.encode("utf-8", "replace").decode()
-    if isinstance(value, list):
-        return [_printable(item) for item in value]
-    if isinstance(value, dict):
-        return {_printable(key): _printable(item) for key, item in value.items()}
-    return value
+    """Replace lone surrogates, which JSON can spell and UTF-8 cannot. Containers are changed in place."""
+    root = [value]
+    pending: list[Any] = [root]
+    while pending:
+        container = pending.pop()
+        if isinstance(container, dict):
+            members = {key.encode("utf-8", "replace").decode(): item for key, item in container.items()}
+            container.clear()
+            container.update(members)
+        for key, item in container.items() if isinstance(container, dict) else enumerate(container):
+            if isinstance(item, str):
+                container[key] = item.encode("utf-8", "replace").decode()
+            elif isinstance(item, list | dict):
+                pending.append(item)
+    return root[0]
 
 
 def classified(values: list[Any]) -> Shred:

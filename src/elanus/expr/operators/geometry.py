@@ -3,13 +3,17 @@
 The only module that knows shapely, which it loads on first need. Topology is that of GEOS, on a plane; coordinates are
 (longitude, latitude) where a distance in metres is asked for. Two shapes whose bounding boxes do not meet satisfy none
 of the predicates, so these are compared first, in NumPy, and GEOS sees what is left.
+
+GEOS only ever reads geometries of bounded depth. New values that nest too deeply, are curved or have non-finite
+coordinates are refused. Earlier releases stored such values: a deep one is read as the flat collection of its parts,
+and a curved one matches no predicate.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -18,11 +22,20 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.limits import GEOMETRY_DEPTH_MAX
 from elanus.expr.errors import FilterError
+from elanus.expr.operators import wkb
 from elanus.model.columns import Mask, Rows
+from elanus.model.nesting import first_too_deep
 
 EARTH_RADIUS_M: Final = 6_371_000.0
 DEGREE_M: Final = 111_320.0
+_CURVED: Final = "CIRCULARSTRING|CURVE|MULTISURFACE"
+_TOO_DEEP: Final = f"it nests deeper than {GEOMETRY_DEPTH_MAX} levels"
+_UNSUPPORTED: Final = "only points, line strings, polygons and collections of them are supported"
+_CURVE_BYTES_MAX: Final = 16 * 1024
+"""A stored curved geometry of at most this size cannot nest deeply enough to overflow the stack."""
+_SHOWN_MAX: Final = 200
 _SHAPE_BYTES: Final = 160
 """Rough size of a shape in GEOS beside its coordinates."""
 
@@ -60,7 +73,7 @@ class Shapes:
     @classmethod
     def of(cls, values: pa.Array) -> Shapes:
         """Of stored bytes; empty ones stand for rows without a shape."""
-        return cls(_from_wkb(values), int(values.nbytes) * 2 + _SHAPE_BYTES * len(values))
+        return cls(_from_wkb(values, keeps_curves=False), int(values.nbytes) * 2 + _SHAPE_BYTES * len(values))
 
     def take(self, rows: Rows) -> Shapes:
         """The rows at these indexes."""
@@ -96,7 +109,7 @@ class Meeting(msgspec.Struct, frozen=True):
         shapely.prepare(other)
         name = _CONVERSES.get(self.relation, self.relation.removeprefix("st_"))
         compare: Callable[[Any, Any], Any] = getattr(shapely, name)
-        mask[rows] = compare(other, shapes.shapes[rows])
+        mask[rows] = _where_defined(partial(compare, other), shapes.shapes[rows])
         return mask
 
 
@@ -153,7 +166,18 @@ class Validity(msgspec.Struct, frozen=True):
 
     def matches(self, shapes: Shapes) -> Mask:
         """The rows whose shape is well-formed in the sense of the OGC."""
-        return np.asarray(_shapely().is_valid(shapes.shapes), np.bool_)
+        return _where_defined(_shapely().is_valid, shapes.shapes)
+
+
+def _where_defined(predicate: Callable[[Any], Any], shapes: npt.NDArray[Any]) -> Mask:
+    """Evaluate a predicate. It is false for a shape on which GEOS cannot decide it, such as an invalid polygon."""
+    try:
+        with np.errstate(all="ignore"):
+            return np.asarray(predicate(shapes), np.bool_)
+    except _shapely().errors.GEOSException:
+        if len(shapes) <= 1:
+            return np.zeros(len(shapes), np.bool_)
+        return np.concatenate([_where_defined(predicate, half) for half in np.array_split(shapes, 2)])
 
 
 SpatialTest = Meeting | Nearness | Validity
@@ -164,27 +188,56 @@ class Converted(NamedTuple):
 
     values: pa.Array
     wrong: int
+    reason: str = ""
+
+    @property
+    def explanation(self) -> str:
+        """The reason as the end of an error message."""
+        return f" ({self.reason})" if self.reason else ""
 
 
 def from_texts(texts: pa.Array, valid: Mask | None) -> Converted:
-    """WKT to WKB; rows that are not valid become empty bytes, whatever stands there."""
+    """Convert WKT to WKB. Null rows become empty bytes."""
     present = texts if valid is None else pc.if_else(pa.array(valid), texts, None)
-    shapes = _shapely().from_wkt(present.to_numpy(zero_copy_only=False), on_invalid="ignore")
-    return _stored(shapes, valid)
+    if (row := first_too_deep(present, GEOMETRY_DEPTH_MAX, ("()",))) >= 0:
+        return _refused(row, _TOO_DEEP)
+    if (row := pc.index(pc.match_substring_regex(present, _CURVED, ignore_case=True), True).as_py()) >= 0:
+        return _refused(row, _UNSUPPORTED)
+    return _stored(_shapely().from_wkt, present, valid)
 
 
 def from_bytes(values: pa.Array, valid: Mask | None) -> Converted:
-    """WKB as sent, read and written again, so that only what can be read is ever stored."""
+    """Read WKB and write it again, so that only readable values are stored."""
     present = values if valid is None else pc.if_else(pa.array(valid), values, None)
-    shapes = _shapely().from_wkb(present.to_numpy(zero_copy_only=False), on_invalid="ignore")
-    return _stored(shapes, valid)
+    for row in _rows_above(present, wkb.POLYGON):
+        outline = wkb.outline_of(present[row].as_py())
+        if outline is None or outline.depth > GEOMETRY_DEPTH_MAX:
+            return _refused(row, _UNSUPPORTED if outline is None else _TOO_DEEP)
+    return _stored(_shapely().from_wkb, present, valid)
 
 
-def _stored(shapes: npt.NDArray[Any], valid: Mask | None) -> Converted:
+def _rows_above(values: pa.Array, kind: int) -> list[int]:
+    """Return the non-empty rows that do not begin like little-endian WKB of a type up to `kind`."""
+    is_plain = pc.match_substring_regex(values, rf"\A(?:\x01[\x01-\x{kind:02x}]\x00|\z)").fill_null(True)
+    rows: list[int] = np.flatnonzero(~np.asarray(is_plain)).tolist()
+    return rows
+
+
+def _refused(row: int, reason: str = "") -> Converted:
+    return Converted(pa.nulls(0, pa.large_binary()), row, reason)
+
+
+def _stored(read: Callable[..., Any], present: pa.Array, valid: Mask | None) -> Converted:
     shapely = _shapely()
+    with np.errstate(all="ignore"):
+        shapes = read(present.to_numpy(zero_copy_only=False), on_invalid="ignore")
     missing = shapely.is_missing(shapes) if valid is None else shapely.is_missing(shapes) & valid
     if missing.any():
-        return Converted(pa.nulls(0, pa.large_binary()), int(missing.argmax()))
+        return _refused(int(missing.argmax()))
+    coordinates, rows = shapely.get_coordinates(shapes, return_index=True)
+    outside = ~np.isfinite(coordinates).all(axis=1)
+    if outside.any():
+        return _refused(int(rows[outside.argmax()]), "coordinates must be finite numbers")
     encoded = pa.array(shapely.to_wkb(shapes, byte_order=1), pa.large_binary())
     return Converted(encoded.fill_null(b""), -1)
 
@@ -195,13 +248,21 @@ _DECIMALS: Final = 400
 
 def to_texts(values: pa.Array) -> pa.Array:
     """WKB to WKT with every digit that is needed to read it back; empty where a row has no shape."""
-    texts = _shapely().to_wkt(_from_wkb(values), rounding_precision=_DECIMALS, trim=True)
+    texts = _shapely().to_wkt(_from_wkb(values, keeps_curves=True), rounding_precision=_DECIMALS, trim=True)
     return pa.array(texts, pa.large_string()).fill_null("")
 
 
-def _from_wkb(values: pa.Array) -> npt.NDArray[Any]:
+def _from_wkb(values: pa.Array, *, keeps_curves: bool) -> npt.NDArray[Any]:
+    """Read stored WKB, in which only geometry collections can be deep or curved."""
     present = pc.if_else(pc.equal(pc.binary_length(values), 0), pa.scalar(None, values.type), values)
-    shapes: npt.NDArray[Any] = _shapely().from_wkb(present.to_numpy(zero_copy_only=False))
+    stored = present.to_numpy(zero_copy_only=False)
+    for row in _rows_above(present, wkb.COLLECTION - 1):
+        outline = wkb.outline_of(stored[row])
+        if outline is None and not (keeps_curves and len(stored[row]) <= _CURVE_BYTES_MAX):
+            stored[row] = None
+        elif outline is not None and outline.depth > GEOMETRY_DEPTH_MAX:
+            stored[row] = outline.flattened(stored[row])
+    shapes: npt.NDArray[Any] = _shapely().from_wkb(stored)
     return shapes
 
 
@@ -209,7 +270,7 @@ def shape_of(text: str) -> bytes:
     """WKB of a WKT literal. Raises FilterError."""
     converted = from_texts(pa.array([text], pa.large_string()), None)
     if converted.wrong >= 0:
-        raise FilterError(f"invalid WKT: {text}")
+        raise FilterError(f"invalid WKT: {text[:_SHOWN_MAX]}{converted.explanation}")
     encoded: bytes = converted.values[0].as_py()
     return encoded
 

@@ -14,6 +14,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.limits import JSON_DEPTH_MAX
 from elanus.expr.errors import FilterError
 
 INT64_MIN: Final = -(1 << 63)
@@ -169,6 +170,8 @@ def _path_token(word: str, start: int) -> Token:
         step: str | int = _integer(match.group("index")) if key is None else unquote(key)
         if step == "":
             raise FilterError(f"invalid identifier: {word}")
+        if len(steps) == JSON_DEPTH_MAX:
+            raise FilterError(f"the path in {name} has more than {JSON_DEPTH_MAX} steps")
         steps.append(step)
     return Token("name", (name, tuple(steps)), start, end)
 

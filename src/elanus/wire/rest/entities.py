@@ -247,7 +247,10 @@ def _highlighter(body: b.HighlighterBody | None) -> dict[str, str] | None:
 def _ids(schema: CollectionSchema, ids: list[Any]) -> Column:
     keys = given_keys(schema, ids)
     is_text = schema.primary.data_type is DataType.VARCHAR
-    return Column(pa.array(keys, pa.large_string()) if is_text else np.array(keys, np.int64))
+    try:
+        return Column(pa.array(keys, pa.large_string()) if is_text else np.array(keys, np.int64))
+    except OverflowError:
+        raise BadKeyError("out of the range of Int64") from None
 
 
 def _search(

@@ -5,7 +5,7 @@
 .DEFAULT_GOAL := help
 SHELL := /bin/sh
 PY := .venv/bin/python
-# What runs Elanus is soon installed; what tests it brings whole servers and takes longer.
+# Running Elanus needs few packages; the development environment is installed only for targets that need it.
 READY := .venv/.ready-kernels
 READY_DEV := .venv/.ready-dev
 # The same environment once more, with the newest pymilvus.
@@ -19,10 +19,15 @@ SEED ?= 1
 SHAPE ?= cluster
 # How workers share the tests: `pytest_collection_modifyitems` in tests/conftest.py.
 WORKERS := -n auto --dist loadgroup --no-loadscope-reorder
-# A thousand runs of the simulator.
 SEEDS := tests/testing/sim/test_seeds.py
+# The unit tests of `make check`: those that start no server.
+QUICK := tests/test_architecture.py tests/base tests/expr tests/quotas tests/rows tests/search tests/segment tests/text
+# Which extended tests run; `make test-long` lifts the restriction.
+TIER := extended and not soak
 
-.PHONY: help setup demo serve test properties test-newest test-cluster test-brokers test-drills test-timed test-beside test-waiting test-alone test-seeds test-package check ci bench sim sim-hunt clean lint types
+.PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
+	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
+	test-cluster test-brokers bench sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -31,7 +36,11 @@ help: ## Show this list
 
 setup: $(READY_DEV) ## Make .venv and install Elanus into it, once
 
-.venv/.ready-%: pyproject.toml tools/setup.sh
+lock: $(READY_DEV) ## Pin the newest versions of the development environment in requirements-dev.lock
+	@.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --no-header --no-annotate --upgrade \
+		--extra dev --output-file requirements-dev.lock pyproject.toml
+
+.venv/.ready-%: pyproject.toml requirements-dev.lock tools/setup.sh
 	@PYTHON="$(PYTHON)" sh tools/setup.sh $*
 
 $(READY_NEWEST): $(READY_DEV) tools/newest_client.py
@@ -51,50 +60,61 @@ lint: $(READY_DEV)
 types: $(READY_DEV)
 	@$(PY) -m mypy
 
-check: lint types ## Format, lint, strict types, import order, fast tests: a minute or two
-	@$(PY) -m pytest $(WORKERS) -m "not slow and not extended"
+check: lint types ## Format, lint, strict types, import order and quick unit tests
+	@$(PY) -m pytest -n 2 --dist loadgroup -m "not slow and not extended" $(QUICK)
 
-test: $(READY_DEV) ## All tests that need neither root nor installed packages: six minutes on two cores
+test: $(READY_DEV) ## All tests that need neither root nor system packages
 	@$(PY) -m pytest $(WORKERS) --durations=10 -m "not extended"
 
-properties: $(READY_DEV) ## Look for new examples that break a property; ordinary runs play the same ones each time
+properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types test-drills test-timed test-beside test-newest ## What `make test` leaves out: checks, drills, bare machine, wheel: half an hour
+ci: lint types test-extended test-timed test-concurrent test-newest ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
 
-test-drills: $(READY_DEV)
-	@CI=1 $(PY) -m pytest $(WORKERS) --durations=10 -m "extended and not alone and not timed" --ignore $(SEEDS)
+test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, and an install on a bare system: hours
+	@$(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
+	@CI=1 $(PY) tools/test_brokers.py --clusters
+	@$(PY) tools/check_wheel.py --all
+
+test-extended: $(READY_DEV)
+	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)
 
 test-timed: $(READY_DEV)
-	@CI=1 $(PY) -m pytest -m "extended and timed"
+	@CI=1 $(PY) -m pytest -m "$(TIER) and timed"
 
-# The simulator's seeds take what is left of the cores by tests that wait for most of their time.
-test-beside: $(READY_DEV)
-	@$(MAKE) -j 2 test-waiting test-seeds
+# The serial tests mostly wait, so the simulator's seeds use the idle CPU beside them.
+test-concurrent: $(READY_DEV)
+	@$(MAKE) -j 2 test-serial test-seeds
 
-test-waiting: $(READY_DEV)
+test-serial: $(READY_DEV)
 	@$(MAKE) -j 1 test-alone test-brokers test-package
 
-# What other tests beside it disturb.
 test-alone: $(READY_DEV)
-	@CI=1 $(PY) -m pytest --durations=10 -m "extended and alone"
+	@CI=1 $(PY) -m pytest --durations=10 -m "$(TIER) and alone"
 
 test-seeds: $(READY_DEV)
-	@CI=1 $(PY) -m pytest $(SEEDS)
+	@CI=1 $(PY) -m pytest -m "$(TIER)" $(SEEDS)
 
-# Both wait for downloads most of the time.
 test-package: $(READY_DEV)
-	@sh tools/check_bare_root.sh & bare=$$!; $(PY) tools/check_wheel.py; wheel=$$?; wait $$bare && exit $$wheel
+	@$(PY) tools/check_wheel.py
+
+test-bare:
+	@sh tools/check_bare_root.sh
+
+# Former names.
+test-drills: test-extended
+test-beside: test-concurrent
+test-waiting: test-serial
 
 test-newest: $(READY_NEWEST) ## Client-facing tests with the newest pymilvus, in the server, in the client and in both; part of `make ci`
 	@ELANUS_OTHER_CLIENT=$(NEWEST) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
 	@ELANUS_OTHER_CLIENT=$(PY) $(NEWEST) -m pytest $(WORKERS) -m "not extended" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
 
-test-cluster: $(READY_DEV) ## A real cluster on this machine, killed and cut in every way: under 25 minutes; part of `make ci` (LOG=kafka or LOG=pulsar: with its log there, which fails too)
+test-cluster: $(READY_DEV) ## Kill, pause and partition a real cluster on this machine; LOG=kafka or LOG=pulsar puts its WAL there
 	@sh tools/cluster_services.sh
 	@CI=1 TEST_LOG=$(LOG) $(PY) -m pytest -s tests/cluster$(if $(LOG),/test_faults.py)
 
-test-brokers: $(READY_DEV) ## The log, and a short drill of a cluster, on a real Kafka and a real Pulsar, started for it; needs Java 17 and Maven; part of `make ci`
+test-brokers: $(READY_DEV) ## The WAL's tests on a real Kafka and a real Pulsar; needs Java 17 and Maven
 	@sh tools/cluster_services.sh
 	@CI=1 $(PY) tools/test_brokers.py
 
@@ -104,7 +124,7 @@ bench: $(READY_DEV) ## Compare speed, recall and memory with Milvus, PostgreSQL,
 sim: $(READY_DEV) ## Replay one simulated run with its timeline: make sim SEED=7 (SHAPE=standalone for one process)
 	@$(PY) -m elanus.testing.sim --shape $(SHAPE) replay $(SEED) $(ARGS)
 
-sim-hunt: $(READY_DEV) ## Look for a simulated run that loses something, until stopped; make it small; print a test
+sim-hunt: $(READY_DEV) ## Search for a failing simulator seed until stopped, shrink it, and print a test
 	@$(PY) -m elanus.testing.sim --shape $(SHAPE) hunt $(ARGS)
 
 clean: ## Remove everything that make made

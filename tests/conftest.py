@@ -57,11 +57,25 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return True if is_module and only_extended and not has_extended_tests(collection_path) else None
 
 
+def mark_unsampled_cases(items: list[pytest.Item]) -> None:
+    """Of the extended cases of a test marked `sampled(n)`, keep n evenly spaced ones in CI and mark the rest `soak`."""
+    cases: dict[tuple[str, int], list[pytest.Item]] = {}
+    for item in items:
+        if (sampled := item.get_closest_marker("sampled")) and item.get_closest_marker("extended"):
+            cases.setdefault((item.nodeid.partition("[")[0], sampled.args[0]), []).append(item)
+    for (_, count), group in cases.items():
+        kept = {len(group) * number // count for number in range(count)}
+        for position, item in enumerate(group):
+            if position not in kept:
+                item.add_marker(pytest.mark.soak)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect what needs a message broker that no variable names, and say how workers share the rest (`--dist
     loadgroup`): a module's tests stay together, as they have servers and indexes in common, unless they are marked
     `apart`. Modules with a test that is `long` come first, so that no worker is left with one in the end, and others
     that are `apart` last, as they fill the gaps."""
+    mark_unsampled_cases(items)
     marks = {item: {mark.name for mark in item.iter_markers()} for item in items}
     hidden = {item.path.name for item in items if "extended" in marks[item] and not has_extended_tests(item.path)}
     if hidden:

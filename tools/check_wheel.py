@@ -1,7 +1,7 @@
-"""Build the wheel and use it as a user would: `python tools/check_wheel.py`.
+"""Build the wheel and use it as a user would: `python tools/check_wheel.py [--all]`.
 
-For every Python from 3.11 to 3.14 on this machine, the wheel is installed alone into a fresh environment and runs its
-demo, and a store without a server, with the oldest and the newest pymilvus: server and client on one build.
+The wheel is installed alone into a fresh environment, once with the oldest and once with the newest supported pymilvus,
+and runs the demo and an embedded store. This uses the newest supported Python on the machine; `--all` uses each one.
 """
 
 from __future__ import annotations
@@ -84,7 +84,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         wheel = build(folder)
         sys.stdout.write(f"{wheel.name}: {wheel.stat().st_size} bytes\n")
-        for version, interpreter in interpreters():
+        found = list(interpreters())
+        for version, interpreter in found if sys.argv[1:] == ["--all"] else found[-1:]:
             for said in use(wheel, interpreter):
                 sys.stdout.write(f"Python {version}, {said}\n")
                 sys.stdout.flush()

@@ -9,7 +9,6 @@ import argparse
 import ast
 import enum
 import inspect
-import sys
 from collections.abc import Iterator
 from functools import cached_property
 from importlib import import_module
@@ -136,12 +135,10 @@ def extend(file: Path, lines: Iterator[str]) -> None:
 
 
 def main() -> None:
-    """With a directory as the argument, list only the top-level names of the `elanus` package in it."""
-    extend(TESTS / "released_names.txt", top_level_names(Path(sys.argv[1]) if sys.argv[1:] else SOURCE))
-    if not sys.argv[1:]:
-        defaults = (f"{one.name} = {one.default!r}" for one in settings.describe())
-        for lines in (commands(), defaults, routes(), signatures()):
-            extend(TESTS / "released.txt", lines)
+    extend(TESTS / "released_names.txt", top_level_names(SOURCE))
+    defaults = (f"{one.name} = {one.default!r}" for one in settings.describe())
+    for lines in (commands(), defaults, routes(), signatures()):
+        extend(TESTS / "released.txt", lines)
 
 
 if __name__ == "__main__":

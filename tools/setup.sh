@@ -60,6 +60,8 @@ if ! version_of .venv/bin/python >/dev/null; then
     "$chosen" -m venv .venv
 fi
 echo "Installing Elanus into .venv with what it needs for: $1 (once; a minute or two)"
-sh tools/install.sh .venv/bin/python --editable ".[$1]"
+if [ "$1" = dev ]; then locked="--constraint requirements-dev.lock"; else locked=; fi
+# shellcheck disable=SC2086 - two words or none
+sh tools/install.sh .venv/bin/python $locked --editable ".[$1]"
 .venv/bin/python -m compileall -q src/elanus
 touch ".venv/.ready-$1"

@@ -1,6 +1,6 @@
 """Run the tests that need message brokers: `make test-brokers`.
 
-Arguments are for pytest; with some, only the log's own tests are run."""
+Arguments go to pytest. `--clusters` runs two fault tests of a real cluster on each broker instead."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def test_the_log(*arguments: str) -> int:
 
 
 def test_clusters() -> int:
-    """A short drill of a cluster on each kind of log; `make test-cluster LOG=kafka` is the whole."""
-    drill = [f"tests/cluster/test_faults.py::{name}" for name in CLUSTER_TESTS]
-    return max(run_tests("-s", *drill, TEST_LOG=log) for log in LOGS)
+    """Run two fault tests of a cluster on each broker; `make test-cluster LOG=kafka` runs all of them."""
+    tests = [f"tests/cluster/test_faults.py::{name}" for name in CLUSTER_TESTS]
+    return max(run_tests("-s", *tests, TEST_LOG=log) for log in LOGS)
 
 
 if __name__ == "__main__":
-    sys.exit(test_the_log(*sys.argv[1:]) or (0 if sys.argv[1:] else test_clusters()))
+    sys.exit(test_clusters() if sys.argv[1:] == ["--clusters"] else test_the_log(*sys.argv[1:]))

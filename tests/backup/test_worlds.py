@@ -148,6 +148,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.sampled(1)
 def test_a_backup_at_any_moment_equals_the_store_at_that_moment(seed: int) -> None:
     chance = random.Random(seed)
 
@@ -207,6 +208,7 @@ async def _crash_during(world: World, steps: Coroutine[Any, Any, None], turn: in
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.sampled(1)
 def test_a_restore_that_is_killed_at_any_step_brings_all_or_nothing(seed: int) -> None:
     async def scenario(world: World) -> None:
         target = MemoryObjectStore()
@@ -238,6 +240,7 @@ def test_a_restore_that_is_killed_at_any_step_brings_all_or_nothing(seed: int) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.sampled(1)
 def test_a_backup_that_is_killed_at_any_step_is_not_there_and_leaves_nothing_behind(seed: int) -> None:
     async def scenario(world: World) -> None:
         client, target = Client(world), MemoryObjectStore()

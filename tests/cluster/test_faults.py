@@ -106,6 +106,7 @@ def test_query_node_is_killed(trial: Trial) -> None:
     trial.round("query node killed", lambda cluster: cluster.of("query")[0].kill())
 
 
+@pytest.mark.soak
 def test_query_node_is_killed_with_two_replicas(trial: Trial) -> None:
     """No search fails twice in a row."""
     client = MilvusClient(trial.cluster.uri, timeout=60)
@@ -140,6 +141,7 @@ def test_active_coordinator_is_killed(trial: Trial) -> None:
     assert outages["search"] < 3.0, outages
 
 
+@pytest.mark.soak
 def test_both_coordinators_are_killed(trial: Trial) -> None:
     """Reads go on at every level without any coordinator."""
 
@@ -162,6 +164,7 @@ def test_proxy_is_killed(trial: Trial) -> None:
     trial.round("proxy killed", lambda cluster: cluster.of("proxy")[0].kill())
 
 
+@pytest.mark.soak
 def test_processes_are_killed_at_random(trial: Trial) -> None:
     def inject(cluster: Cluster) -> None:
         for _ in range(6):
@@ -174,6 +177,7 @@ def test_processes_are_killed_at_random(trial: Trial) -> None:
 
 # --- processes that leave -------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("role", ["proxy", "query", "streaming", "coordinator"])
+@pytest.mark.sampled(1)
 def test_process_leaves_and_comes_back(trial: Trial, role: str) -> None:
     """SIGTERM: what it holds is handed over."""
 
@@ -192,15 +196,18 @@ def test_owner_wakes_after_its_successor_serves(trial: Trial) -> None:
     trial.round("owner stopped until its successor serves", inject, write=LEASE_S + 3.0)
 
 
+@pytest.mark.soak
 def test_coordinator_wakes_after_its_successor_leads(trial: Trial) -> None:
     trial.round("coordinator stopped", lambda cluster: stop_for(cluster.active_coordinator(), LEASE_S + 3.0))
 
 
+@pytest.mark.soak
 def test_query_node_wakes(trial: Trial) -> None:
     trial.round("query node stopped", lambda cluster: stop_for(cluster.of("query")[0], LEASE_S + 3.0))
 
 
 # --- services -------------------------------------------------------------------------------------------------------
+@pytest.mark.soak
 def test_etcd_stops(trial: Trial) -> None:
     def inject(cluster: Cluster) -> None:
         cluster.etcd.pause()
@@ -220,6 +227,7 @@ def test_etcd_is_killed(trial: Trial) -> None:
     trial.round("etcd down for three leases", inject)
 
 
+@pytest.mark.soak
 def test_store_stops(trial: Trial) -> None:
     def inject(cluster: Cluster) -> None:
         cluster.store.pause()
@@ -266,6 +274,7 @@ def test_the_log_moves(trial: Trial) -> None:
     trial.round("topics served by other brokers", lambda cluster: cluster.log.move_leaders())
 
 
+@pytest.mark.soak
 @on_brokers
 def test_a_large_insert_survives_its_owner(trial: Trial) -> None:
     """It is more than a message may hold, so the log has it in parts."""
@@ -291,6 +300,7 @@ def cut_for(cluster: Cluster, name: str, others: list[str], seconds: float = OUT
     cluster.hosts.mend(name)
 
 
+@pytest.mark.soak
 def test_proxy_is_cut_from_streaming(trial: Trial) -> None:
     trial.round("proxy 1 cut from streaming 1", lambda cluster: cut_for(cluster, "proxy-1", ["streaming-1"]))
 
@@ -302,14 +312,17 @@ def test_owner_is_cut_from_etcd(trial: Trial) -> None:
     trial.round("owner cut from etcd", inject)
 
 
+@pytest.mark.soak
 def test_query_node_is_cut_from_the_store(trial: Trial) -> None:
     trial.round("query 1 cut from the store", lambda c: cut_for(c, "query-1", [c.addresses["store"]]))
 
 
+@pytest.mark.soak
 def test_owner_is_cut_from_the_store(trial: Trial) -> None:
     trial.round("owner cut from the store", lambda c: cut_for(c, owner(c).name, [c.addresses["store"]]))
 
 
+@pytest.mark.soak
 def test_channel_moves_from_an_owner_cut_from_the_coordinator_only(trial: Trial) -> None:
     """Its lease lives on, it answers reads, and it must not answer a Strong one with what its successor has changed."""
 

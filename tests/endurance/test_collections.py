@@ -99,5 +99,12 @@ def wait_empty(server: LocalServer) -> None:
 
 @pytest.mark.extended
 @pytest.mark.alone
+def test_collections_come_and_go(tmp_path: Path) -> None:
+    play(tmp_path / "store", 15.0)
+
+
+@pytest.mark.soak
+@pytest.mark.extended
+@pytest.mark.alone
 def test_come_and_go_for_long(tmp_path: Path) -> None:
     play(tmp_path / "store", 40.0)

@@ -159,6 +159,7 @@ def test_killed_a_few_times(tmp_path: Path) -> None:
     play(tmp_path / "store", kills=3)
 
 
+@pytest.mark.soak
 @pytest.mark.extended
 @pytest.mark.long
 def test_killed_many_times(tmp_path: Path) -> None:

@@ -175,6 +175,7 @@ def report(churn: Churn, told: list[dict[str, Any]], server: LocalServer) -> Non
         print("-", fault)
 
 
+@pytest.mark.soak
 @pytest.mark.extended
 @pytest.mark.alone
 def test_probed_for_long(tmp_path: Path) -> None:

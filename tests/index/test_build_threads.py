@@ -70,6 +70,7 @@ def test_faiss_can_be_kept_from_asking_for_signals() -> None:
 @pytest.mark.parametrize(
     "case", [case for name, case in CASES.items() if name not in CHEAP], ids=lambda case: case.label
 )
+@pytest.mark.sampled(2)
 def test_threads_share_a_build(case: IndexCase) -> None:
     registry.build(case.resolved, case.data.buildable, 2)
     assert share_of_others(case, 1) < SHARE_MIN

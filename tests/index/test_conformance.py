@@ -57,6 +57,7 @@ def tried() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize(("check", "case"), list(tried()))
+@pytest.mark.sampled(40)
 def test_index_conforms(check: Callable[[IndexCase], None], case: IndexCase) -> None:
     check(case)
 

@@ -22,6 +22,7 @@ WAIT_S_MAX = 120.0
 
 @pytest.mark.extended
 @pytest.mark.parametrize("index_type", SLOW_TO_BUILD)
+@pytest.mark.sampled(1)
 def test_a_build_survives_a_kill(tmp_path: Path, index_type: str) -> None:
     values = normal_vectors(ROWS, DIMENSION)
     # With one thread a build takes seconds on any machine.

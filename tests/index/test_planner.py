@@ -366,6 +366,7 @@ def extended_data(index_type: str) -> Data:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("index_type", EXTENDED)
+@pytest.mark.sampled(2)
 def test_the_promise_holds_where_ten_of_many_rows_pass(index_type: str) -> None:
     data = extended_data(index_type)
     data_type, metric = DataType.FLOAT_VECTOR, Metric.L2

@@ -180,6 +180,7 @@ class Hastened:
         await self._clock.sleep(seconds / self._factor)
 
 
+@pytest.mark.soak
 @pytest.mark.extended
 @pytest.mark.alone
 def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Service) -> None:

@@ -170,6 +170,7 @@ def test_any_sequence_of_steps_equals_the_model(steps: list[Any], codec: bool, s
     play(steps, codec, seed)
 
 
+@pytest.mark.soak
 @pytest.mark.extended
 @settings(max_examples=100, suppress_health_check=[HealthCheck.too_slow])
 @stories

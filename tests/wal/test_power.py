@@ -124,6 +124,7 @@ def with_a_tail() -> World:
 @pytest.mark.parametrize("crash_seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 8))])
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["cut", "kill", "fault"])
+@pytest.mark.sampled(3)
 def test_a_cut_at_every_point(ending: str, crash_seed: int) -> None:
     """The next life ends at each point in turn."""
     for points in range(200):

@@ -27,5 +27,6 @@ def test_all_rules_together_hold() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("bounds", model.CHECKED, ids=str)
+@pytest.mark.sampled(1)
 def test_all_rules_together_hold_within_wider_bounds(bounds: object) -> None:
     assert model.explore(model.Rules(), bounds)[1] == ""

@@ -10,8 +10,12 @@ from elanus.testing.sim.run import play
 
 @pytest.mark.parametrize(
     "seeds",
-    [pytest.param(range(1, 2), marks=pytest.mark.slow), pytest.param(range(2, 12), marks=pytest.mark.extended)],
-    ids=["one", "more"],
+    [
+        pytest.param(range(1, 2), marks=pytest.mark.slow),
+        pytest.param(range(2, 4), marks=pytest.mark.extended),
+        pytest.param(range(4, 12), marks=[pytest.mark.extended, pytest.mark.soak]),
+    ],
+    ids=["one", "more", "many"],
 )
 def test_who_is_told_to_have_written_has(seeds: range) -> None:
     raised = 0

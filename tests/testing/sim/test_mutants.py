@@ -28,6 +28,7 @@ def found(name: str) -> str:
 @pytest.mark.extended
 @pytest.mark.apart
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.sampled(6)
 def test_a_rule_switched_off_is_found(name: str, record_property: pytest.RecordProperty) -> None:
     said = found(name)
     assert said, f"{name} was not found in {MUTANTS[name].seeds} seeds"

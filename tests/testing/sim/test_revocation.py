@@ -17,7 +17,13 @@ from elanus.testing.sim.run import make_cluster
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(4), pytest.param(range(4, 160), marks=pytest.mark.extended)], ids=["few", "many"]
+    "seeds",
+    [
+        range(4),
+        pytest.param(range(4, 24), marks=pytest.mark.extended),
+        pytest.param(range(24, 160), marks=[pytest.mark.extended, pytest.mark.soak]),
+    ],
+    ids=["few", "more", "many"],
 )
 def test_nobody_uses_a_right_after_it_was_taken_away(seeds: range) -> None:
     for seed in seeds:

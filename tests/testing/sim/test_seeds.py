@@ -1,8 +1,8 @@
-"""Many seeds of a cluster, every promise checked, every fault met by every role that can meet it; it prints its rates.
+"""Runs many simulator seeds of a cluster, checks every guarantee, and prints the rates.
 
-It plays the same seeds every time, so that a failure is the change's and not the machine's; `make sim-hunt` looks at
-others. SIM_SEEDS=100 plays so many only, which leaves holes in the table of faults and fails at its end. `make ci` runs
-it beside drills that other tests would disturb, so it takes only what nobody else wants of the cores.
+The seeds are always the same, so a failure belongs to the change and not to the machine; `make sim-hunt` tries others.
+The full run must also inject every fault into every role that can meet it. The processes run at the lowest priority,
+because `make ci` runs them beside tests that need a quiet machine.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from elanus.testing.sim.report import table
 
 PROCESSES = 2
 LEAST_PRIORITY = 19
-COUNTED_EACH = int(os.environ.get("SIM_SEEDS", "1000")) // PROCESSES
-CPU_S_EACH_MAX = 5.0 * COUNTED_EACH
-"""Four times what the seeds take on a slow machine; one that needs more has not played them, and fails."""
+ALL_SEEDS = 1000
+CPU_S_PER_SEED_MAX = 10.0
+"""Four times what a seed takes on a slow machine. A process that needs more stops early, which fails the test."""
 OPEN: dict[int, str] = {}
 """Faults that these seeds show and that nobody has mended yet. They must go on failing until they are taken out here: a
 run of any other seed that fails, or of one of these that does not, fails the drill."""
@@ -50,22 +50,23 @@ def giving_way() -> Callable[[], None]:
     return give_way
 
 
-def play_seeds(number: int, report: Path) -> subprocess.Popen[bytes]:
+def play_seeds(number: int, count: int, report: Path) -> subprocess.Popen[bytes]:
     """One process plays every so manieth seed."""
     command = [sys.executable, "-m", "elanus.testing.sim", "--shape", "cluster", "batch", "--report", str(report)]
     command += ["--first", str(1 + number), "--step", str(PROCESSES)]
-    command += ["--count", str(COUNTED_EACH), "--cpu", str(CPU_S_EACH_MAX)]
+    command += ["--count", str(count), "--cpu", str(CPU_S_PER_SEED_MAX * count)]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ELANUS_")}
     return subprocess.Popen(command, env=environment, preexec_fn=giving_way())
 
 
 @pytest.mark.extended
 @pytest.mark.apart
-def test_many_seeds_hold(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("seeds", [120, pytest.param(ALL_SEEDS, marks=pytest.mark.soak)])
+def test_many_seeds_hold(seeds: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # It takes as long as what runs beside it allows; what ends it is the processor time of its processes.
     faulthandler.cancel_dump_traceback_later()
     reports = [tmp_path / f"{number}.json" for number in range(PROCESSES)]
-    running = [play_seeds(number, report) for number, report in enumerate(reports)]
+    running = [play_seeds(number, seeds // PROCESSES, report) for number, report in enumerate(reports)]
     for one in running:
         one.wait()
     tallies: list[dict[str, Any]] = [msgspec.json.decode(report.read_bytes()) for report in reports]
@@ -88,6 +89,6 @@ def test_many_seeds_hold(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> 
             sep="\n",
         )
     assert {seed for seed, _ in failures} == set(OPEN), failures
-    assert total("counted") == COUNTED_EACH * PROCESSES
+    assert total("counted") == seeds
     missing = sorted(pair for pair in SHAPES["cluster"].possible if not struck[pair])
-    assert not missing, f"never struck: {missing}"
+    assert seeds < ALL_SEEDS or not missing, f"never struck: {missing}"

@@ -12,6 +12,9 @@ an object whose last component has no dot gets the ending `.object` on disk. So 
    and answers. It syncs the folder itself before it does.
 2. A sync fails. The kernel may have marked the pages clean, so a repeated put would succeed on air. The store takes no
    more puts; reads go on.
+3. A directory under `collection/` is removed with its last object, so a writer may find that its directory is gone or
+   was recreated. It creates the directory again, and makes the path durable only after the link, when the directory
+   can no longer be removed.
 
 Where the file system has no hard links, the temporary file is renamed, after a look whether the name is free. A lock
 that every process of the machine heeds makes one step of the two.
@@ -19,12 +22,15 @@ that every process of the machine heeds makes one step of the two.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, check
+from elanus.base.errors import DiskFullError, NoHardLinksError, StorageError, UnavailableError, check
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
+from elanus.objects.paths import COLLECTIONS_PREFIX
 from elanus.objects.store import (
     Content,
     ObjectExistsError,
@@ -41,6 +47,8 @@ _NAMING: Final = "naming"
 _PLAIN_ENDING: Final = ".object"
 _COMPARE_BYTES: Final = 4 * MIB
 KNOWN_FOLDERS_MAX: Final = 65536
+NAMING_ATTEMPTS_MAX: Final = 16
+"""Attempts to link an object into a directory that concurrent deletes keep removing."""
 
 
 _Keys = list[str]
@@ -72,12 +80,17 @@ class PosixObjectStore:
         self._files = runtime.files
         self._root = root.rstrip("/")
         self._temporary = f"{self._root}/{_TEMPORARY}"
+        self._pruned_below = f"{self._root}/{COLLECTIONS_PREFIX}"
         self._folders: set[str] = set()
+        """Directories whose paths are known to be durable."""
+        self._folders_lock = threading.Lock()
+        self._is_sole_writer = False
         self._failure: str | None = None
         self._on_failure = on_failure
 
     def prepare(self, shared: bool) -> None:
         """Create the folders and, unless others may be at work, remove what a crash left behind. Blocking."""
+        self._is_sole_writer = not shared
         self._files.make_directory(self._temporary)
         self._files.sync_directory(self._root.rpartition("/")[0] or "/")
         for name in () if shared else self._files.list(self._temporary):
@@ -108,7 +121,7 @@ class PosixObjectStore:
 
     async def delete(self, key: str) -> None:
         """See ObjectStore."""
-        await self._runtime.compute.run_io(self._files.remove, self._path(key))
+        await self._runtime.compute.run_io(self._delete, self._path(key))
 
     async def stat(self, key: str) -> ObjectInfo | None:
         """See ObjectStore."""
@@ -129,7 +142,6 @@ class PosixObjectStore:
         path = self._path(key)
         folder = path.rpartition("/")[0]
         try:
-            self._make_folder(folder)
             taken = self._files.exists(path) or not self._write_and_name(path, data)
             if taken and not self._same_bytes(path, data):
                 raise ObjectExistsError(f"object {key} exists with other bytes")
@@ -148,12 +160,23 @@ class PosixObjectStore:
                 file.sync()
             finally:
                 file.close()
-            self._take_name(temporary, path)
+            self._name_in_directory(temporary, path)
         except FileExistsError:
             return False
         finally:
             self._files.remove(temporary)
         return True
+
+    def _name_in_directory(self, temporary: str, path: str) -> None:
+        """Name the file, creating its directory if needed. Raises FileExistsError if the name is taken."""
+        folder = path.rpartition("/")[0]
+        for attempt in range(NAMING_ATTEMPTS_MAX):
+            if attempt or folder not in self._folders:
+                with suppress(FileNotFoundError, FileExistsError):  # A parent was removed meanwhile.
+                    self._files.make_directory(folder)
+            with suppress(FileNotFoundError):
+                return self._take_name(temporary, path)
+        raise UnavailableError(f"the directory {folder} is removed whenever it is created")
 
     def _take_name(self, temporary: str, path: str) -> None:
         """Name the file. FileExistsError when the name is taken."""
@@ -181,27 +204,45 @@ class PosixObjectStore:
             return False
         return True
 
-    def _make_folder(self, folder: str) -> None:
-        """Create the folder; the names of all folders down to it are durable on return.
+    def _sync_name(self, folder: str) -> None:
+        """Make the entries of a directory, and the path to it, durable."""
+        try:
+            self._sync_path(folder)
+            self._files.sync_directory(folder)
+        except FileNotFoundError:
+            return  # The object was deleted already, and its directory with it.
+        except DiskFullError as error:
+            raise StorageError(f"the object's name may not be durable: {error.message}") from error
 
-        One that exists may have been created just before a crash, so each process syncs each folder's parents once.
-        """
-        if folder in self._folders:
-            return
-        self._files.make_directory(folder)
-        if len(self._folders) >= KNOWN_FOLDERS_MAX:
-            self._folders.clear()
+    def _sync_path(self, folder: str) -> None:
+        """Sync the parents of a directory, once per process: it may have been created just before a crash.
+
+        A directory that another process may remove and recreate is never assumed to be durable."""
+        with self._folders_lock:
+            if folder in self._folders:
+                return
         parent = folder
         while len(parent) > len(self._root):
             parent = parent.rpartition("/")[0]
             self._files.sync_directory(parent)
-        self._folders.add(folder)
+        with self._folders_lock:
+            if len(self._folders) >= KNOWN_FOLDERS_MAX:
+                self._folders.clear()
+            if self._is_sole_writer or not folder.startswith(self._pruned_below):
+                self._folders.add(folder)
 
-    def _sync_name(self, folder: str) -> None:
-        try:
-            self._files.sync_directory(folder)
-        except DiskFullError as error:
-            raise StorageError(f"the object's name may not be durable: {error.message}") from error
+    def _delete(self, path: str) -> None:
+        self._files.remove(path)
+        self._prune(path.rpartition("/")[0])
+
+    def _prune(self, folder: str) -> None:
+        """Remove a directory under `collection/` if it is empty, and then each parent that becomes empty."""
+        while folder.startswith(self._pruned_below):
+            with self._folders_lock:
+                if not self._files.remove_directory(folder):
+                    return
+                self._folders.discard(folder)
+            folder = folder.rpartition("/")[0]
 
     def _read(self, key: str, offset: int, length: int | None) -> bytes:
         path = self._path(key)
@@ -233,7 +274,11 @@ class PosixObjectStore:
 
     def _walk(self, folder: str, start: str, found: _Keys) -> None:
         """Collect the keys below `folder` ('' or ending in '/') whose rest starts with `start`."""
-        for name in self._files.list(f"{self._root}/{folder}".rstrip("/")):
+        path = f"{self._root}/{folder}".rstrip("/")
+        names = self._files.list(path)
+        if not names and self._is_sole_writer:
+            self._prune(path)  # Left by a crash or by an earlier release.
+        for name in names:
             if name.startswith("."):
                 continue
             if "." in name:

@@ -164,7 +164,7 @@ class Files(Protocol):
         ...
 
     def map(self, path: str) -> memoryview:
-        """Map the whole file read-only. The mapping lives as long as it is referenced."""
+        """Map the whole file read-only. The mapping lives as long as it is referenced and holds no descriptor."""
         ...
 
     def size(self, path: str) -> int:
@@ -196,6 +196,10 @@ class Files(Protocol):
 
     def make_directory(self, path: str) -> None:
         """Durably create a directory and its parents; an existing directory is not an error."""
+        ...
+
+    def remove_directory(self, path: str) -> bool:
+        """Remove a directory if it is empty; return whether this call removed it. A failure is not an error."""
         ...
 
     def sync_directory(self, path: str) -> None:

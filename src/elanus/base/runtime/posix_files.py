@@ -52,6 +52,8 @@ _PORTION_BYTES: Final = 32 * MIB
 """Chunk size of a long write. The disk writes earlier chunks while the next is copied, so the final sync is short."""
 _SYNC_FILE_RANGE_WRITE: Final = 2
 """The `sync_file_range(2)` flag that starts writeback without waiting."""
+_MAP_FIXED: Final = 0x10
+"""The `mmap(2)` flag, equal on Linux and macOS, that replaces the mapping at a given address."""
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None) if sys.platform == "darwin" else None
 
 
@@ -100,6 +102,28 @@ def _begin_to_sync(descriptor: int) -> None:
     """Start writeback of the data written so far. The following sync reports any error."""
     if (call := _range_sync()) is not None:
         call(descriptor, 0, 0, _SYNC_FILE_RANGE_WRITE)
+
+
+@cache
+def _libc_mmap() -> Any:
+    found = ctypes.CDLL(None, use_errno=True).mmap
+    found.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64)
+    found.restype = ctypes.c_void_p
+    return found
+
+
+def _map_untracked(descriptor: int, size: int) -> mmap.mmap:
+    """Map a file read-only without keeping a descriptor, like `trackfd=False` of Python 3.13.
+
+    `mmap.mmap` would duplicate the descriptor. So it only reserves, owns and later unmaps the address range, and libc
+    maps the file over that range."""
+    import numpy as np
+
+    region = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ)
+    address = np.frombuffer(region, np.uint8).ctypes.data
+    if _libc_mmap()(address, size, mmap.PROT_READ, mmap.MAP_SHARED | _MAP_FIXED, descriptor, 0) != address:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return region
 
 
 def _sync_volume(descriptor: int) -> None:
@@ -274,7 +298,7 @@ class PosixFiles:
             if size == 0:
                 return memoryview(b"")
             try:
-                return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+                return memoryview(_map_untracked(file.fileno(), size))
             except OSError as error:
                 if error.errno not in _NO_MAPPING:
                     raise
@@ -324,6 +348,13 @@ class PosixFiles:
         for folder in reversed(missing):
             os.makedirs(folder, exist_ok=True)
             self.sync_directory(os.path.dirname(folder))
+
+    def remove_directory(self, path: str) -> bool:
+        try:
+            os.rmdir(path)
+        except OSError:
+            return False
+        return True
 
     @_translated
     def sync_directory(self, path: str) -> None:

@@ -131,6 +131,17 @@ def folders_are_made_with_their_parents(files: Files, folder: str) -> None:
     assert files.free_bytes(folder) > 0
 
 
+def only_an_empty_directory_is_removed(files: Files, folder: str) -> None:
+    files.make_directory(f"{folder}/x/y")
+    _write(files, f"{folder}/x/y/a", b"")
+    assert not files.remove_directory(f"{folder}/x")
+    assert not files.remove_directory(f"{folder}/x/y")
+    files.remove(f"{folder}/x/y/a")
+    assert files.remove_directory(f"{folder}/x/y")
+    assert not files.remove_directory(f"{folder}/x/y")
+    assert files.list(f"{folder}/x") == []
+
+
 def a_mapping_outlives_its_name(files: Files, folder: str) -> None:
     _write(files, f"{folder}/a", b"still here")
     mapped = files.map(f"{folder}/a")
@@ -178,6 +189,7 @@ CASES: Final[list[Case]] = [
     a_link_is_a_second_name,
     a_rename_replaces,
     folders_are_made_with_their_parents,
+    only_an_empty_directory_is_removed,
     a_mapping_outlives_its_name,
     pieces_are_read_whole_and_counted,
     a_lock_is_given_back,

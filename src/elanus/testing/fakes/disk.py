@@ -260,6 +260,13 @@ class ForgettingDisk:
                 self._folders[path] = _Folder()
                 path = _split(path)[0]
 
+    def remove_directory(self, path: str) -> bool:
+        if path not in self._folders or self._folders[path].seen or self.list(path):
+            return False
+        with self.call("remove_directory", path):
+            del self._folders[path]
+        return True
+
     def sync_directory(self, path: str) -> None:
         with self.call("sync_directory", path):
             if path not in self._folders:

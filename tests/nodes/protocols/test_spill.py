@@ -98,7 +98,7 @@ def test_a_result_comes_back_as_it_was_or_counts_as_lost(make: Callable[[int], A
         assert encode(await spills.received(sent)) == encode(large)
         await runtime.clock.sleep(1)
         assert not await store.list("")
-        await refused(spills.received(sent), ReplyLostError, "not to be had")
+        await refused(spills.received(sent), ReplyLostError, "could not be read")
 
         sent = await spills.sent(large)
         await collect_expired(runtime, store)

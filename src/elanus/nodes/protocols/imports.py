@@ -1,4 +1,4 @@
-"""What roles offer to one another for imports of files; parts of `contracts`."""
+"""The bulk import RPCs, mixed into the protocols in `contracts`."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from elanus.nodes.protocols.call_traits import Effect, call, reads
 
 
 class ImportJobs(Protocol):
-    """Calls of clients, which a proxy checks and passes on to the coordinator."""
+    """Client calls, which a proxy validates and forwards to the coordinator."""
 
     @call(Effect.MORE)
     async def begin_import(self, request: ImportRequest) -> int:
-        """The job's id. Whatever is written from now on is newer than the rows of the files."""
+        """Start an import and return the job id. All later writes are newer than the imported rows."""
         ...
 
     @reads
     async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
-        """The newest first."""
+        """List import jobs, newest first."""
         ...
 
 
 class ImportTasks(Protocol):
-    """What data nodes do for an import."""
+    """The data node's import calls."""
 
     @reads
     async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey: ...

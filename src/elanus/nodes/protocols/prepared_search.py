@@ -1,13 +1,13 @@
-"""The short way of a search that comes again and again with another vector, between roles in one process.
+"""Prepared searches: reuse the plan when only the query vector changes. In-process roles only.
 
-Whoever has answered a read can be asked for its repeat: a function that plans the same read for other queries. It waits
-for nothing. Once all that belongs to the request is planned, the searches are made, with nothing else in between. They
-give what the calls themselves would give at that moment.
+A role that has served a read can return a "repeat" for it: a synchronous function that plans the same read for other
+queries. Once every part of a request is planned, the searches run without yielding to the event loop in between, and
+return exactly what the ordinary calls would return at that time.
 
-Or the repeat says why it can't (`Refusal`), and the calls have to be made. So each role looks after what is its own,
-and nobody has to hear of changes.
+Alternatively the repeat returns a `Refusal`, and the caller takes the general path. Each role thus validates its own
+state, and no change notifications are needed.
 
-A role that is reached through a border offers none.
+Roles reached through an RPC boundary offer no prepared searches.
 """
 
 from __future__ import annotations
@@ -30,21 +30,20 @@ _LEVELS: Final = (ConsistencyLevel.BOUNDED, ConsistencyLevel.EVENTUALLY)
 
 
 class Refusal(Enum):
-    """Why a repeat plans nothing."""
+    """Why a prepared search cannot be used."""
 
     OUTDATED = auto()
-    """Something has changed that it was made from: another one may be had."""
+    """The state that it was prepared from has changed; prepare a new one."""
     NOT_AT_ONCE = auto()
-    """This time the call has to wait for something, or takes more than the event loop has time for. The repeat stays
-    good."""
+    """This call would have to wait, or is too expensive for the event loop. The prepared search stays valid."""
 
 
 ShardRepeat: TypeAlias = Callable[[np.ndarray, LoopTime], Ready | Refusal]
-"""Of a shard: for queries in the form of `VectorQuery.queries`, within what is left of the request's time."""
+"""A shard's prepared search. Takes queries as in `VectorQuery.queries`, and the request's remaining time budget."""
 
 
 class RecentDeletes(NamedTuple):
-    """All deletes of a shard through a position; `log` has those after another one, files have those before."""
+    """A shard's deletes up to `through`: `log` holds those after `after`, and delete files hold the earlier ones."""
 
     log: DeleteLog
     after: Position
@@ -52,11 +51,11 @@ class RecentDeletes(NamedTuple):
 
 
 SegmentRepeat: TypeAlias = Callable[[np.ndarray, LoopTime, int, RecentDeletes], Ready | Refusal]
-"""Of sealed segments, at a timestamp, with these deletes, which reach the segments thereby."""
+"""A prepared search of sealed segments. Also takes the read timestamp, and deletes that it applies to them."""
 
 
 def never_waits(read: ShardRead) -> bool:
-    """Whether a shard that is served can answer at once, as a rule: at the moment that it has reached."""
+    """Return whether a served shard can normally run the read immediately, at its current timestamp."""
     return read.level in _LEVELS and not read.guarantee_timestamp and not read.at_timestamp
 
 
@@ -65,7 +64,10 @@ class RepeatsShards(Protocol):
     """A streaming node of this process."""
 
     def repeat(self, read: ShardRead) -> ShardRepeat | None:
-        """Of a search that `never_waits` and `is_repeatable`; None where it can't take the short way now."""
+        """Prepare a search for which `never_waits` and `is_repeatable` hold.
+
+        Return None if that is not possible now.
+        """
         ...
 
 
@@ -74,5 +76,5 @@ class RepeatsSegments(Protocol):
     """A query node of this process."""
 
     def repeat(self, read: SegmentRead) -> SegmentRepeat | None:
-        """The same of a search of sealed segments."""
+        """Prepare a search of sealed segments, or return None if that is not possible now."""
         ...

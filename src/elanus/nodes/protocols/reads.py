@@ -1,7 +1,7 @@
-"""Calls by which roles read shards; parts of `contracts`.
+"""The read RPCs, mixed into the protocols in `contracts`.
 
-Whoever asks the same of several shards asks each node once for all that it serves. Each shard then has an answer of its
-own: what was found, or the error that a call for it alone would have raised.
+A read of several shards makes one call per node, covering all shards that the node serves. Each shard gets its own
+answer: a result, or the error that a separate call would have raised.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class ShardReads(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def each(self) -> Sequence[ShardRead]:
-        """The read of each shard."""
+        """The individual read of each shard."""
         return [
             msgspec.structs.replace(self.read, vchannel=vchannel, at_timestamp=at_timestamp)
             for vchannel, at_timestamp in zip(self.vchannels, self.at_timestamps, strict=True)
@@ -37,8 +37,11 @@ class ShardReads(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SegmentRead(msgspec.Struct, frozen=True, kw_only=True):
-    """A `ShardRead` at `read.at_timestamp` over some sealed segments that must have applied all deletes through
-    `deletes_through` and know the schema of this version; a node that is behind answers `DeletesBehindError`."""
+    """A `ShardRead` of some sealed segments at `read.at_timestamp`.
+
+    The node must have applied all deletes through `deletes_through` and know `schema_version`; otherwise it raises
+    `DeletesBehindError`.
+    """
 
     segment_ids: tuple[int, ...]
     deletes_through: Position
@@ -47,14 +50,14 @@ class SegmentRead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SegmentReads(msgspec.Struct, frozen=True, kw_only=True):
-    """What several shards ask of a query node for one read. `vector` is that of all searches here that have none."""
+    """Several shards' reads on one query node. `vector` is shared by all searches in `reads` that have none."""
 
     reads: tuple[SegmentRead, ...]
     vector: VectorQuery | None = None
 
     @classmethod
     def of(cls, reads: Sequence[SegmentRead]) -> SegmentReads:
-        """These reads; vectors that they share are sent once."""
+        """Batch these reads, sending shared query vectors only once."""
         vector = reads[0].read.vector
         if vector is None:
             return cls(reads=tuple(reads))
@@ -63,7 +66,7 @@ class SegmentReads(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def each(self) -> Sequence[SegmentRead]:
-        """The reads as they were."""
+        """The original reads, with the shared vectors restored."""
         if self.vector is None:
             return self.reads
         return [_with_vector(one, self.vector) if one.read.vector is None else one for one in self.reads]
@@ -74,7 +77,7 @@ def _with_vector(read: SegmentRead, vector: VectorQuery | None) -> SegmentRead:
 
 
 class ShardReading(Protocol):
-    """How a streaming node is asked about its shards."""
+    """A streaming node's calls for reading shards."""
 
     @call(Effect.NOTHING, spills=True)
     async def search(self, read: ShardRead) -> Hits: ...
@@ -82,12 +85,12 @@ class ShardReading(Protocol):
     async def query(self, read: ShardRead) -> Found: ...
     @call(Effect.NOTHING, spills=True)
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        """Searches or queries, by whether there is a `vector`; answers in the order of the shards."""
+        """Search (if there is a `vector`) or query each shard. Answers are in shard order."""
         ...
 
 
 class SegmentReading(Protocol):
-    """How a query node is asked about its segments."""
+    """A query node's calls for reading segments."""
 
     @call(Effect.NOTHING, spills=True)
     async def search(self, read: SegmentRead) -> Hits: ...
@@ -95,19 +98,19 @@ class SegmentReading(Protocol):
     async def query(self, read: SegmentRead) -> Found: ...
     @call(Effect.NOTHING, spills=True)
     async def read_segments(self, reads: SegmentReads) -> tuple[ReadAnswer, ...]:
-        """As `read_shards`."""
+        """Like `ShardReading.read_shards`, for sealed segments."""
         ...
 
 
 class _Reading(Protocol):
-    """What answers single reads, of shards or of segments."""
+    """A node that serves single reads of shards or segments."""
 
     def search(self, read: Any) -> Awaitable[Hits]: ...
     def query(self, read: Any) -> Awaitable[Found]: ...
 
 
 def asked(node: _Reading, read: ShardRead | SegmentRead) -> Awaitable[Hits | Found]:
-    """A single read, by the call that is meant for it."""
+    """Run a single read as a search or a query, depending on whether it has a vector."""
     whole = read.read if isinstance(read, SegmentRead) else read
     if whole.vector is None:
         return node.query(read)
@@ -115,12 +118,12 @@ def asked(node: _Reading, read: ShardRead | SegmentRead) -> Awaitable[Hits | Fou
 
 
 async def asked_each(node: _Reading, reads: ShardReads | SegmentReads) -> tuple[ReadAnswer, ...]:
-    """The same answers by single calls."""
+    """Run a batch of reads as individual calls."""
     return await answers(asked(node, one) for one in reads.each)
 
 
 async def answers(calls: Iterable[Awaitable[Hits | Found]]) -> tuple[ReadAnswer, ...]:
-    """What becomes of each call, all side by side."""
+    """Run the calls concurrently and return each one's result or error."""
     return tuple(await asyncio.gather(*map(_answer, calls)))
 
 
@@ -128,6 +131,6 @@ async def _answer(call: Awaitable[Hits | Found]) -> ReadAnswer:
     try:
         return await call
     except InvariantError:
-        raise  # Something is wrong with the node, not with this read.
+        raise  # The node is at fault, not this read.
     except ElanusError as error:
         return error

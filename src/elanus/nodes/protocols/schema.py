@@ -1,4 +1,4 @@
-"""Calls of clients that change the schema of a collection with rows; a part of `contracts`."""
+"""The RPCs that change the schema of an existing collection, mixed into the protocols in `contracts`."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from elanus.model.schema_changes import ChangeSchemaRequest
 
 
 class SchemaChanges(Protocol):
-    """Each is done whole or not at all, for every shard and every proxy, before it is answered."""
+    """Schema changes. Each is atomic, and has reached every shard and proxy when it returns."""
 
     async def add_field(self, request: AddFieldRequest) -> None: ...
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:
-        """A function comes to fields that are there, or leaves them."""
+        """Add a function to existing fields, or remove it."""
         ...
 
     async def change_schema(self, request: ChangeSchemaRequest) -> None: ...

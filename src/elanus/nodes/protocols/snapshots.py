@@ -1,7 +1,8 @@
-"""Calls of clients about snapshots of collections; a part of `contracts`.
+"""The collection snapshot RPCs, mixed into the protocols in `contracts`.
 
-A snapshot is a moment (`backup_contracts`) of one collection that is kept until it is dropped. Exported, it is a backup
-of that collection elsewhere, which any server can restore."""
+A snapshot is a backup point (`protocols.backup`) of one collection, retained until it is dropped. An exported snapshot
+is a backup of that collection, which any server can restore.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +25,10 @@ from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
 
 
 class Snapshots(Protocol):
-    """See the module's head."""
+    """Creates, pins, exports and restores collection snapshots."""
 
     async def create_snapshot(self, request: CreateSnapshotRequest) -> None:
-        """Everything that was acknowledged before is in it."""
+        """Create a snapshot that contains every write acknowledged before the call."""
         ...
 
     @repeatable
@@ -35,12 +36,12 @@ class Snapshots(Protocol):
 
     @reads
     async def list_snapshots(self, request: CollectionRequest) -> tuple[SnapshotReply, ...]:
-        """Of a collection, or of a database where none is named; the oldest first."""
+        """List a collection's snapshots, or the database's if no collection is named, oldest first."""
         ...
 
     @call(Effect.MORE)
     async def pin_snapshot(self, request: PinSnapshotRequest) -> int:
-        """The pin's id."""
+        """Pin a snapshot and return the pin id."""
         ...
 
     @repeatable
@@ -48,12 +49,12 @@ class Snapshots(Protocol):
 
     @call(Effect.MORE)
     async def restore_snapshot(self, request: RestoreSnapshotRequest) -> int:
-        """The id of the job."""
+        """Start a restore and return the job id."""
         ...
 
     @call(Effect.MORE)
     async def export_snapshot(self, request: ExportSnapshotRequest) -> SnapshotExportReply:
-        """The job, as it begins."""
+        """Start an export and return the job's initial state."""
         ...
 
     @reads
@@ -61,10 +62,10 @@ class Snapshots(Protocol):
 
     @call(Effect.MORE)
     async def restore_external_snapshot(self, request: RestoreExternalRequest) -> int:
-        """The id of the job, one of `snapshot_restores`."""
+        """Start restoring an exported snapshot. Return the job id, for use with `snapshot_restores`."""
         ...
 
     @reads
     async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]:
-        """The newest first."""
+        """List restore jobs, newest first."""
         ...

@@ -1,11 +1,11 @@
-"""Results that are too large for one reply go through the object store.
+"""Spills results that are too large for one reply to the object store.
 
-The answering process writes the result as an object and replies with its name; the asking process reads the object and
-deletes it. Both happen around the transport, so the roles themselves do not know of it.
+The server writes the result as an object and replies with its key; the client reads the object and deletes it. Both
+steps wrap the transport, so the roles are unaware of them.
 
-The asking process may die, or give up, before it has read the object. So the object's name says until when it is kept,
-and the active coordinator deletes those that have expired. If an object is gone too early, because clocks differ or the
-asking process was stopped for a while, the reply counts as lost, and the read is repeated.
+The client may crash or give up before reading the object. So the key contains an expiry time, and the active
+coordinator deletes expired objects. If an object is deleted too early, because of clock skew or a paused client, the
+reply counts as lost and the read is retried.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ R = TypeVar("R", Hits, Found)
 _Carry = Callable[[Any], Awaitable[Any]]
 
 SPILLING: Final[tuple[type, ...]] = (Streaming, Query)
-"""The roles that answer reads to other processes."""
+"""The roles whose read results can be spilled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spills:
-    """`reply_bytes_max`: what a result may hold that is sent as it is. `ttl_s`: how long one is kept for its reader."""
+    """Writes and fetches spilled results. `reply_bytes_max`: the largest inline result. `ttl_s`: a spill's lifetime."""
 
     runtime: Runtime
     objects: ObjectStore
@@ -47,11 +47,11 @@ class Spills:
     ttl_s: float
 
     async def sent(self, result: R) -> R:
-        """The result, or one that only says where it is. UnavailableError when it cannot be stored now."""
+        """Return the result, or a reference to it if it is too large. Raises UnavailableError if spilling fails."""
         return result if result.nbytes <= self.reply_bytes_max else await self._spilled(result)
 
     async def all_sent(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
-        """The same of results that share a reply; what becomes of one is its own."""
+        """Like `sent`, for results that share one reply. Each result succeeds or fails separately."""
         return await _each(results, lambda one: one.nbytes * len(results) > self.reply_bytes_max, self._spilled)
 
     async def _spilled(self, result: R) -> R:
@@ -64,28 +64,28 @@ class Spills:
             raise UnavailableError(f"a result of {len(data)} bytes could not be spilled: {error.message}") from error
 
     async def received(self, result: R) -> R:
-        """The whole result. ReplyLostError when it is gone or cannot be read now."""
+        """Return the full result, fetching it if spilled. Raises ReplyLostError if it is gone or unreadable."""
         if result.spilled is None:
             return result
         try:
             data = await read_verified(self.runtime, self.objects, result.spilled)
         except (ObjectNotFoundError, StorageError) as error:
-            raise ReplyLostError(f"a spilled result was not to be had: {error.message}") from error
+            raise ReplyLostError(f"a spilled result could not be read: {error.message}") from error
         self.runtime.tasks.spawn(self._forget(result.spilled), name="forget spill")
         return await self.runtime.compute.run_io(decode, data, type(result))
 
     async def all_received(self, results: tuple[ReadAnswer, ...]) -> tuple[ReadAnswer, ...]:
-        """The same of results that shared a reply."""
+        """Like `received`, for results that shared one reply."""
         return await _each(results, lambda one: one.spilled is not None, self.received)
 
     async def _forget(self, spilled: FileRef) -> None:
-        # Where it cannot be deleted now it expires.
+        # If the delete fails, the object expires later.
         with if_possible():
             await self.objects.delete(spilled.key)
 
 
 async def collect_expired(runtime: Runtime, objects: ObjectStore) -> None:
-    """Delete results that nobody has come for in time."""
+    """Delete expired spills."""
     for key in await objects.list(paths.SPILL_PREFIX):
         if paths.parse_spill(key) < runtime.clock.now_ms():
             await objects.delete(key)
@@ -94,7 +94,7 @@ async def collect_expired(runtime: Runtime, objects: ObjectStore) -> None:
 async def _each(
     results: tuple[ReadAnswer, ...], which: Callable[[Hits | Found], bool], carry: _Carry
 ) -> tuple[ReadAnswer, ...]:
-    """The results, with what `carry` makes of those that `which` chooses in their place."""
+    """Return the results, with those selected by `which` replaced by the outcome of `carry`."""
     chosen = [place for place, one in enumerate(results) if not isinstance(one, ElanusError) and which(one)]
     if not chosen:
         return results
@@ -103,7 +103,7 @@ async def _each(
 
 
 def _replaced(result: R, spilled: FileRef) -> R:
-    """A result of the same kind that holds nothing but the name of the object."""
+    """Return an empty result of the same type that references the spilled object."""
     if isinstance(result, Found):
         return Found(row_count=result.row_count, spilled=spilled)
     nothing = np.empty(0, np.int64)
@@ -111,24 +111,21 @@ def _replaced(result: R, spilled: FileRef) -> R:
 
 
 class SpillingTransport:
-    """`Transport` through which large results of reads are spilled and fetched."""
+    """A `Transport` wrapper that spills and fetches large read results."""
 
     def __init__(self, transport: Transport, spills: Spills) -> None:
         self._transport = transport
         self._spills = spills
 
     async def serve(self, offered: Mapping[type, object]) -> str:
-        """See Transport."""
         sent = self._spills.sent, self._spills.all_sent
         return await self._transport.serve({kind: self._around(role, kind, *sent) for kind, role in offered.items()})
 
     def connect(self, address: str, protocol: type[T]) -> T:
-        """See Transport."""
         role, spills = self._transport.connect(address, protocol), self._spills
         return self._around(role, protocol, spills.received, spills.all_received)
 
     async def close(self) -> None:
-        """See Transport."""
         await self._transport.close()
 
     def _around(self, role: Any, protocol: type[T], carry: _Carry, carry_all: _Carry) -> T:
@@ -138,7 +135,7 @@ class SpillingTransport:
 
 
 class _Around:
-    """A role whose results of reads are carried; offers exactly the protocol's calls."""
+    """Wraps a role to spill or fetch its read results, exposing exactly the protocol's methods."""
 
     def __init__(self, role: Any, protocol: type, carry: _Carry, carry_all: _Carry) -> None:
         for name, method in methods(protocol).items():

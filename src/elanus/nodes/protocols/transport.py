@@ -1,14 +1,14 @@
-"""How roles in different processes reach one another: the port behind every call that crosses a process's border.
+"""The transport interface, which carries every call between processes.
 
-A process offers its roles at one address; others connect to that address, role by role, and get a client that looks
-like the role itself. An address names one process's life: nobody else ever answers there.
+A process serves its roles at one address. Other processes connect to it per role, and get a client that looks like the
+role itself. An address identifies one incarnation of a process; no other ever answers there.
 
-The three outcomes of a call, which every implementation keeps apart:
+Every implementation must distinguish three outcomes of a call:
 
-1. The answer: a result, or the `ElanusError` that the role raised.
-2. `UnavailableError`: the call was surely not delivered, so it may be made again, here or elsewhere.
-3. `ReplyLostError`: it was delivered, perhaps, and the answer is lost. A caller that is cancelled while it waits learns
-   nothing either; the role at the other end goes on all the same, unless it only reads (`nodes.traits`).
+1. A reply: the result, or the `ElanusError` that the role raised.
+2. `UnavailableError`: the call was definitely not delivered, so it may be retried, here or elsewhere.
+3. `ReplyLostError`: the call may have been delivered, and the reply is lost. A caller that is cancelled while waiting
+   does not learn the outcome either; the remote role continues, unless the call is read-only (`call_traits`).
 """
 
 from __future__ import annotations
@@ -22,21 +22,23 @@ T = TypeVar("T")
 
 
 class NotOfferedError(UnavailableError):
-    """The process is of a release that doesn't know the call. Nothing was done."""
+    """The remote process runs a release that does not have this call. Nothing was done."""
 
 
 class Transport(Protocol):
-    """One process's way to all others. See the module's head."""
+    """A process's connection to all other processes."""
 
     async def serve(self, offered: Mapping[type, object]) -> str:
-        """Offer these roles, each under its contract protocol; the address at which others reach them. Called once."""
+        """Serve these roles, keyed by protocol, and return the address at which they are reachable. Called once."""
         ...
 
     def connect(self, address: str, protocol: type[T]) -> T:
-        """A client of the role of that protocol at `address`; offers exactly the protocol's calls. Nothing is sent
-        before the first call, and the same client goes on to work after a failed one."""
+        """Return a client for the role at `address`, exposing exactly the protocol's methods.
+
+        Nothing is sent before the first call, and the client stays usable after a failed call.
+        """
         ...
 
     async def close(self) -> None:
-        """Offer nothing any more and release every connection. Idempotent."""
+        """Stop serving and close every connection. Idempotent."""
         ...

@@ -1,8 +1,9 @@
-"""What a proxy knows of access control, and for how long it may go by it.
+"""The proxy's cached RBAC policy and its expiry.
 
-A right that was taken away is used at no proxy once whoever took it was told so. The coordinator pushes each change to
-the proxies before it answers. One that it cannot reach may be cut off, or frozen and about to go on: so a proxy goes by
-what it knows for `UNHEARD_S_MAX` after it last asked, and the coordinator waits that long for those who do not answer.
+Once a revocation has returned, no proxy honours the revoked privilege. The coordinator pushes each change to the
+proxies before replying. An unreachable proxy may be partitioned, or paused and about to resume. So a proxy trusts its
+policy only for `UNHEARD_S_MAX` after its last refresh, and the coordinator waits that long for proxies that do not
+respond.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from elanus.base.runtime.interfaces import Clock
 from elanus.nodes.protocols.contracts import UNHEARD_S_MAX, Coordinator
 
 ASK_S: Final = 2.0
-"""How often the coordinator is asked."""
+"""Interval between policy refreshes."""
 
 
 class KnownAccess:
-    """The newest policy that was heard of, ready to be asked."""
+    """Caches the newest known RBAC policy, prepared for authorization checks."""
 
     def __init__(self, clock: Clock, coordinator: Coordinator, unheard_s_max: float = UNHEARD_S_MAX) -> None:
         self._clock = clock
@@ -29,24 +30,24 @@ class KnownAccess:
         self._policy = Policy()
         self._rights = Rights(self._policy)
         self._asked_s = float("-inf")
-        """When the question was sent that was answered last: what was taken away later may be unheard."""
+        """When the last successful refresh was sent; later revocations may be unknown here."""
 
     def take(self, policy: Policy) -> None:
-        """Go by it from now on, unless a newer one is known."""
+        """Adopt this policy unless a newer one is already known."""
         if policy.version > self._policy.version:
             self._policy, self._rights = policy, Rights(policy)
 
     def rights(self) -> Rights:
-        """Those of the newest policy. UnavailableError after too long a silence."""
+        """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         if self._clock.monotonic_s() - self._asked_s > self._unheard_s_max:
             raise UnavailableError(
-                f"this proxy has not heard from the coordinator for {self._unheard_s_max:.0f} s and cannot tell who "
-                "may do what: try again, or see why the coordinator does not answer"
+                f"this proxy has not heard from the coordinator for {self._unheard_s_max:.0f} s and cannot "
+                "check privileges: try again, or find out why the coordinator does not answer"
             )
         return self._rights
 
     async def ask(self, node_id: int) -> None:
-        """Hear from the coordinator whether there is a newer policy. `node_id`: the proxy's own."""
+        """Refresh the policy from the coordinator. `node_id` is this proxy's id."""
         asked_s = self._clock.monotonic_s()
         newer = await self.coordinator.lend_policy(node_id, self._policy.version)
         if newer is not None:
@@ -54,7 +55,7 @@ class KnownAccess:
         self._asked_s = asked_s
 
     async def ask_for_ever(self, node_id: int) -> None:
-        """Go on hearing from it."""
+        """Refresh the policy periodically, forever."""
         while True:
             try:
                 await self.ask(node_id)

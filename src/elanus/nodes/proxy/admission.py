@@ -1,7 +1,7 @@
-"""Whether a call is let in: not where an administrator denies its kind, nor beyond the limits that it falls under.
+"""Admission control: rejects calls that an administrator has denied or that exceed a rate limit.
 
-The limits are those of the settings and, for rows and reads of one collection, those of its properties. Each proxy
-gives out its part of them.
+Limits come from the settings and, for a collection's writes and reads, from its properties. Each proxy enforces its
+share of them.
 """
 
 from __future__ import annotations
@@ -38,15 +38,18 @@ _DENIED_BY: Final[Mapping[Quota, tuple[str, ...]]] = {
     Quota.FLUSH: ("ddl", "flush"),
     Quota.COMPACTION: ("ddl", "compaction"),
 }
-"""Which of `contracts.DENIABLE` deny a call. Calls about databases are never denied, as they may undo it."""
+"""The entries of `contracts.DENIABLE` that deny each quota class.
+
+Database calls, which can lift a denial, never are.
+"""
 _STATES: Final = {"writing": "DenyToWrite", "reading": "DenyToRead", "ddl": "DenyToDDL"}
 _NO_RATES: Final[LevelRates] = {}
 _VALUE_BYTES: Final = 8
-"""What a value counts that fills a placeholder of a filter."""
+"""Bytes charged for each value that fills a filter template."""
 
 
 class CallAdmission:
-    """`part` of `WHOLE_LIMIT`: what this proxy gives out of every limit, nothing until the coordinator has spoken."""
+    """Enforces denials and quotas. `part`/`WHOLE_LIMIT` is this proxy's share, 0 until the coordinator sets it."""
 
     def __init__(self, clock: Clock, cache: CollectionCache, limits: QuotaLimits) -> None:
         self._clock = clock
@@ -56,8 +59,7 @@ class CallAdmission:
         self.part = 0
 
     async def admit(self, quota: Quota, request: Any) -> None:
-        """Count the call, or refuse it: DeniedError, DiskQuotaError; RateLimitError when a limit has nothing
-        left for it."""
+        """Charge a call against its limits. Raises DeniedError, DiskQuotaError or RateLimitError to reject it."""
         if self._is_free(quota, request):
             return
         if is_denied(quota, self._limits.denied):
@@ -75,7 +77,7 @@ class CallAdmission:
             raise RateLimitError(refusal.rate)
 
     def _is_free(self, quota: Quota, request: Any) -> bool:
-        """Whether nothing is set that could refuse the call; without quotas, calls cost no more than this."""
+        """Return whether no limit or denial applies. This is the only cost of admission when no quotas are set."""
         if self._limits.denied or quota in self._limits.rates or not isinstance(request, CollectionRequest):
             return False
         entry = self._cache.peek(request)
@@ -85,12 +87,14 @@ class CallAdmission:
         return not description.full_partition_ids and LIMITING.isdisjoint(description.properties)
 
     def restrictions(self) -> Iterator[Restriction]:
-        """What the settings deny."""
+        """Yield the restrictions that the settings impose."""
         return (Restriction(_STATES[what], str(DeniedError())) for what in self._limits.denied)
 
     async def _entry(self, quota: Quota, target: CollectionRequest) -> CollectionEntry | None:
-        """What is known of a collection; None where the call itself will say why nothing is. It may have been opened
-        again unheard, so it is asked about anew before a call is refused."""
+        """Return the collection's entry, or None if the lookup fails; the call itself then reports that error.
+
+        The cached denial may be stale, so the entry is refetched before a call is rejected.
+        """
         known = self._cache.peek(target)
         if known is not None and _refusal(quota, target, known) is None:
             return known
@@ -107,25 +111,25 @@ class CallAdmission:
 
 
 def _refusal(quota: Quota, request: CollectionRequest, entry: CollectionEntry) -> ElanusError | None:
-    """What is said to a call that the collection's database denies, or to rows for which there is no room on disk."""
+    """Return the error for a call that the database denies or a write over the disk quota, else None."""
     if is_denied(quota, entry.denied):
         return DeniedError()
     full = entry.view.description.full_partition_ids
     if not full or not isinstance(request, InsertRequest):
         return None
     named = entry.partitions.get(request.partition or DEFAULT_PARTITION)
-    # Where a key decides on the partitions, some rows may find room until all of them are full.
+    # With a partition key, some rows may fit until all partitions are full.
     has_room = named not in full if named is not None else len(full) < len(entry.partitions)
     return None if has_room else DiskQuotaError()
 
 
 def is_denied(quota: Quota, denied: Sequence[str]) -> bool:
-    """Whether calls of this class are among what is `denied`."""
+    """Return whether `denied` covers calls of this quota class."""
     return any(what in denied for what in _DENIED_BY.get(quota, ()))
 
 
 def _targets(request: Any) -> tuple[CollectionRequest, ...]:
-    """The collections that a request names."""
+    """Return the collections that a request names."""
     match request:
         case FlushRequest():
             return tuple(CollectionRequest(database=request.database, collection=name) for name in request.collections)
@@ -141,8 +145,10 @@ def _own_rate(quota: Quota, entry: CollectionEntry) -> float | None:
 def _limits_of(
     quota: Quota, request: Any, entries: Sequence[CollectionEntry], rates: LevelRates, own: Mapping[str, float]
 ) -> Iterator[RateLimit]:
-    """Those that the call falls under. A collection's own limit stands for the one that all have. Only names that there
-    can be are remembered."""
+    """Yield the rate limits that apply to the call. A collection's own limit overrides the default.
+
+    Names are truncated or checked, so that invalid ones cannot bloat the limiter's keys.
+    """
     named = (getattr(request, "database", "") or DEFAULT_DATABASE)[:NAME_LENGTH_MAX]
     database = f"{quota}/{entries[0].view.description.database if entries else named}"
     if rate := rates.get(QuotaLevel.CLUSTER):
@@ -158,14 +164,14 @@ def _limits_of(
 
 
 def _partitions(request: Any) -> tuple[str, ...]:
-    """Those that the request names; rows without one go to the default one."""
+    """Return the partitions that the request names; writes without one use the default partition."""
     if isinstance(request, InsertRequest | DeleteRequest):
         return (request.partition or DEFAULT_PARTITION,)
     return tuple(getattr(request, "partitions", ()))
 
 
 def _amount(request: Any) -> float:
-    """In the unit of the request's quota."""
+    """Return the request's cost in the unit of its quota."""
     match request:
         case InsertRequest():
             return sum(field.column.nbytes for field in request.fields) / MIB

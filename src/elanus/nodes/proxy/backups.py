@@ -1,4 +1,4 @@
-"""Files of the object store, read for backups and written for restores; the rest is the coordinator's."""
+"""The proxy's backup API: reads and writes object store files, and forwards all else to the coordinator."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectNotFoundError, ObjectStore, is_key, size_of
 
 PART_MS: Final = 3_600_000
-"""So long a part waits for its file."""
+"""Lifetime of an uploaded part that has not yet been assembled into a file."""
 
 
 class StoredFiles:
-    """Implements `backup_contracts.Backups`."""
+    """Implements `protocols.backup.Backups`."""
 
     def __init__(self, runtime: Runtime, coordinator: Coordinator, objects: ObjectStore) -> None:
         self._runtime = runtime
@@ -58,7 +58,9 @@ class StoredFiles:
     async def read_piece(self, request: PieceRequest) -> bytes:
         _check_key(request.key, paths.COLLECTIONS_PREFIX)
         if request.offset < 0 or request.length < 1:
-            raise BadParameterError(f"{request.length} bytes from {request.offset} are no piece of a file")
+            raise BadParameterError(
+                f"{request.length} bytes from offset {request.offset} is not a valid range of a file"
+            )
         await self._coordinator.keep_moment(request.moment_id)
         return await self._objects.get_range(request.key, request.offset, min(request.length, PIECE_BYTES_MAX))
 
@@ -90,10 +92,10 @@ class StoredFiles:
             raise BadParameterError(f"{file.key}: send its parts again: {error.message}") from error
         found = size_of(content), await self._runtime.compute.run_io(checksum, content)
         if found != (file.size_bytes, file.checksum):
-            raise BadParameterError(f"{file.key} arrived with other bytes than it should have")
+            raise BadParameterError(f"{file.key}: the uploaded bytes do not match its size and checksum")
         await self._objects.put(file.key, content)
 
 
 def _check_key(key: str, prefix: str) -> None:
     if not key.startswith(prefix) or not is_key(key):
-        raise BadParameterError(f"{key} is no file of a moment or a restore")
+        raise BadParameterError(f"{key} is not a file of a backup or a restore")

@@ -1,8 +1,8 @@
-"""The proxy's memory of collections: by database and name (or alias), and by id.
+"""The proxy's collection cache, keyed by database and name (or alias), or by id.
 
-Entries come from the coordinator on a miss and go when it pushes an invalidation, which it awaits before it answers a
-DDL call. Race: a description asked for before an invalidation may arrive after it. It is given to the one who asked,
-who had asked before the DDL was answered, but not kept: `_generation` tells.
+Entries are fetched from the coordinator on a miss and evicted by its invalidations, which it awaits before a DDL call
+returns. A description requested before an invalidation may arrive after it. It is returned to its caller, whose request
+preceded the DDL reply, but is not cached; `_generation` detects this race.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ class CollectionCache:
         self._generation = 0
 
     def peek(self, request: CollectionRequest) -> CollectionEntry | None:
-        """The entry if it is remembered."""
+        """Return the cached entry, or None."""
         return self._entries.get(key_of(request))
 
     async def get(self, request: CollectionRequest) -> CollectionEntry:
-        """The entry from memory, or else from the coordinator."""
+        """Return the cached entry, fetching it on a miss."""
         return self._entries.get(key_of(request)) or await self.fetch(request)
 
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
-        """A new entry from the coordinator, kept in memory from now on."""
+        """Fetch a fresh entry from the coordinator and cache it."""
         generation = self._generation
         view = await self._coordinator.describe(
             CollectionRequest(
@@ -53,7 +53,7 @@ class CollectionCache:
         return entry
 
     async def invalidate(self, collection_id: int) -> None:
-        """Forget the collection (0: everything)."""
+        """Evict the collection (0: all collections)."""
         self._generation += 1
         if collection_id == 0:
             self._entries.clear()
@@ -69,5 +69,5 @@ class CollectionCache:
 
 
 def key_of(request: CollectionRequest) -> Key:
-    """What an entry is remembered under."""
+    """Return the request's cache key."""
     return (request.database or DEFAULT_DATABASE, request.collection) if request.collection else request.collection_id

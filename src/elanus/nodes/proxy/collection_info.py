@@ -1,7 +1,7 @@
-"""A collection as the proxy keeps it in memory: what the coordinator told of it, prepared for the look-ups of requests.
+"""A proxy's cached view of a collection, indexed for the lookups that requests need.
 
-An entry is never changed. When the collection changes, a new entry takes its place, and the plans of searches that were
-kept with the old one go with it.
+An entry is immutable. When the collection changes, a new entry replaces it, which also discards its cached search
+plans.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PARTITION_NAMED_TEXT: Final = "not support manually specifying the partition nam
 
 
 class CollectionEntry(RowRules):
-    """One cached collection. `plans`: prepared searches by what they were asked with; add to it by `remember_plan`."""
+    """One cached collection. `plans` caches search plans by their request parameters; add with `remember_plan`."""
 
     __slots__ = (
         "casts",
@@ -69,37 +69,37 @@ class CollectionEntry(RowRules):
         self.plans: dict[Any, Any] = {}
 
     def remember_plan(self, key: Any, plan: Any) -> None:
-        """Keep a plan; the oldest makes room when there are too many."""
+        """Cache a plan, evicting the oldest if the cache is full."""
         if len(self.plans) >= PLAN_COUNT_MAX:
             del self.plans[next(iter(self.plans))]
         self.plans[key] = plan
 
     def expire_before(self, now_ms: int) -> int:
-        """The timestamp below which rows have outlived their time; 0 without a time to live."""
+        """Return the timestamp below which rows have expired, or 0 without a TTL."""
         return expire_before(self.ttl_ms, now_ms)
 
     def expiry(self, now_ms: int) -> Expiry | None:
-        """Which rows are gone by a time of their own; None where they have none."""
+        """Return the per-row expiry condition, or None if the collection has no TTL field."""
         return Expiry(self.ttl_field_id, now_ms * 1000) if self.ttl_field_id else None
 
     def require_loaded(self, action: str) -> None:
-        """Refuse `action` ("search", "query", …) on a collection that is not loaded."""
+        """Raise CollectionNotLoadedError for `action` ("search", "query", …) unless the collection is loaded."""
         if not self.is_loaded:
             raise CollectionNotLoadedError(self.name, prefix=f"failed to {action}")
 
     def require_field(self, field: FieldSchema) -> None:
-        """Refuse a field that is not loaded."""
+        """Raise RequestError if the field is not loaded."""
         if field.field_id in self.unloaded_field_ids:
             raise RequestError(f"field {field.name} is not loaded")
 
     def check_partitions(self, names: Sequence[str]) -> None:
-        """Refuse partitions that do not exist. Called before `require_loaded`, as Milvus reports this error first."""
+        """Reject unknown partition names. Called before `require_loaded`, because Milvus reports this error first."""
         unknown = next((name for name in names if name not in self.partitions), None)
         if unknown is not None and self.partition_key is None:
             raise UnknownPartitionNameError(unknown)
 
     def partitions_to_read(self, names: Sequence[str], action: str) -> tuple[int, ...] | None:
-        """Ids of the loaded partitions a read covers; None means all of the collection."""
+        """Return the ids of the loaded partitions that a read covers, or None for the whole collection."""
         if not names:
             return self.readable_partition_ids
         if self.partition_key is not None:
@@ -116,15 +116,17 @@ class CollectionEntry(RowRules):
 
 
 class UnknownPartitionNameError(RequestError):
-    """65535, where other calls say 200: Milvus answers reads in this way."""
+    """An unknown partition in a read. Milvus uses code 65535 here, but 200 in other calls."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"partition name {name} not found")
 
 
 def _casts(indexes: Sequence[IndexDefinition], schema: CollectionSchema) -> tuple[CastPath, ...]:
-    """The paths whose strings are compared as numbers, because an index with a cast function was defined on them.
-    Milvus does so for indexed rows; here it holds for those that are not indexed yet, too."""
+    """Return the JSON paths whose strings compare as numbers because they have an index with a cast function.
+
+    Milvus casts only indexed rows; here the cast also applies to rows that are not yet indexed.
+    """
     fields = {field.field_id: field for field in schema.fields}
     casting = (index for index in indexes if index.casts_texts)
     return tuple(CastPath(index.field_id, index.document_path(fields[index.field_id])) for index in casting)

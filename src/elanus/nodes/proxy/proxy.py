@@ -1,4 +1,4 @@
-"""The proxy as `wire/` sees it: one short method per meaning. The work is done by the modules beside this one."""
+"""The proxy as `wire/` sees it: one short method per request type. The neighbouring modules do the work."""
 
 from __future__ import annotations
 
@@ -152,24 +152,26 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         self.files: StoredFiles | None = None
 
     def offer_files(self, objects: ObjectStore) -> None:
-        """Let backups read the store's files, and restores bring some."""
+        """Enable the backup API on this object store."""
         self.files = StoredFiles(self._runtime, self._coordinator, objects)
 
     async def invalidate(self, collection_id: int) -> None:
-        """Forget what is cached about the collection (0: everything)."""
+        """Evict the collection from the cache (0: all collections)."""
         await self._cache.invalidate(collection_id)
 
     async def take_policy(self, policy: Policy) -> None:
-        """Go by it from now on, unless a newer one is known."""
+        """Adopt this policy unless a newer one is already known."""
         self.access.take(policy)
 
     def rights(self) -> Rights:
-        """Who may do what. UnavailableError after too long a silence of the coordinator."""
+        """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         return self.access.rights()
 
     async def place_of(self, request: CollectionRequest) -> tuple[str, str]:
-        """Database and name of the collection, whether its name, an alias or its number was given. Where there is none,
-        what was given, and two empty texts for a number."""
+        """Resolve a name, alias or id to the collection's (database, name).
+
+        For an unknown collection, returns the name as given, or two empty strings for an id.
+        """
         try:
             known = (await self._cache.get(request)).view.description
         except (CollectionNotFoundError, DatabaseNotFoundError):
@@ -183,7 +185,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         return admission.part
 
     async def admit(self, quota: Quota, request: Any) -> None:
-        """Count a call against the limits it falls under. RateLimitError, DeniedError."""
+        """Charge a call against its quotas. Raises RateLimitError or DeniedError."""
         await self._admission.admit(quota, request)
 
     # --- collections ------------------------------------------------------------------------------------------------
@@ -197,7 +199,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         await self._coordinator.create_collection(_located(checked))
 
     async def _properties_of(self, database: str) -> Mapping[str, str]:
-        """Those of a database; none where there is no such one."""
+        """Return a database's properties; empty if it does not exist."""
         for known in await self._coordinator.list_databases():
             if known.name == database:
                 return known.properties
@@ -208,7 +210,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         try:
             await self._coordinator.drop_collection(_located(request))
         except CollectionNotFoundError:
-            return  # Milvus: dropping what is not there succeeds.
+            return  # As in Milvus, dropping a missing collection succeeds.
 
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply:
         check_collection(request)
@@ -251,7 +253,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         if request.function is not None:
             await SchemaFunctions(changed, self._services).try_out()
         await self._coordinator.change_function(_located(request))
-        # Rows are filled once they are sealed.
+        # Compaction backfills the outputs, but only in sealed segments.
         await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
 
     async def change_schema(self, request: ChangeSchemaRequest) -> None:
@@ -263,7 +265,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         if comes:
             await SchemaFunctions(schema, self._services).try_out()
         await self._coordinator.change_schema(_located(checked))
-        if comes:  # Rows are filled once they are sealed.
+        if comes:  # Compaction backfills the outputs, but only in sealed segments.
             await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
 
     async def truncate_collection(self, request: CollectionRequest) -> None:
@@ -309,7 +311,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         try:
             await self._coordinator.drop_partition(_located(request))
         except PartitionNotFoundError:
-            return  # Milvus: dropping what is not there succeeds.
+            return  # As in Milvus, dropping a missing partition succeeds.
 
     async def list_partitions(self, request: PartitionsRequest) -> tuple[PartitionReply, ...]:
         check_collection(request)
@@ -437,7 +439,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         return await self._marked(request, self._search)
 
     async def _marked(self, request: AnySearch, search: Callable[[AnySearch], Awaitable[SearchReply]]) -> SearchReply:
-        """What the search finds, with the words marked that its highlighters name."""
+        """Run the search and apply its highlighters to the hits."""
         if not highlighted(request):
             return await search(request)
         schema = (await self._cache.get(request)).schema
@@ -460,7 +462,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
         check_collection(request)
         return await self._reader.query(request)
 
-    # --- upkeep -----------------------------------------------------------------------------------------------------
+    # --- maintenance ------------------------------------------------------------------------------------------------
     async def flush(self, request: FlushRequest) -> tuple[FlushedCollection, ...]:
         for name in request.collections:
             check_collection_name(name)
@@ -505,7 +507,7 @@ class Proxy(AccessCalls, ImportCalls, ResourceGroupCalls, SnapshotCalls):
 
 
 def _check_known_name(request: CollectionRequest) -> None:
-    """As `check_collection`, for the calls to which Milvus says of such a name that there is no such collection."""
+    """Like `check_collection`, for calls where Milvus reports an invalid name as "collection not found"."""
     if (request.collection or not request.collection_id) and (fault := collection_name_fault(request.collection)):
         raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection, prefix=fault)
 
@@ -519,5 +521,5 @@ def _check_database_properties(request: DatabaseRequest) -> None:
 
 
 def _located(request: R) -> R:
-    """The request with the default database filled in."""
+    """Return the request with the default database filled in."""
     return request if request.database else msgspec.structs.replace(request, database=DEFAULT_DATABASE)

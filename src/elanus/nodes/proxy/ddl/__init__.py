@@ -1,3 +1,1 @@
-"""Calls that define something (collections, indexes, loads, resource groups, rights), checked before the coordinator is
-asked.
-"""
+"""Validation of DDL calls (collections, indexes, loads, resource groups, RBAC) before they reach the coordinator."""

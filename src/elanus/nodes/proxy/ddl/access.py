@@ -1,4 +1,4 @@
-"""The proxy's calls about access control. Passwords go no further than here: what is kept is their hashes."""
+"""The proxy's RBAC calls. Plaintext passwords never leave the proxy; only their hashes are stored."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ V = TypeVar("V")
 
 
 class AccessCalls:
-    """What a proxy offers of them. `_passwords`: held while one is hashed or checked here, so that many changes of
-    passwords wait for one another, and a login waits for one of them at most."""
+    """The proxy's handlers for users, roles and grants.
+
+    `_passwords` serializes hashing and verification here, so that a login waits for at most one password change.
+    """
 
     _runtime: Runtime
     _coordinator: Coordinator
@@ -91,14 +93,14 @@ class AccessCalls:
 
 
 def check_role_name(name: str) -> None:
-    """As collection names, and `$` may be in it."""
+    """Validate a role name: like a collection name, but `$` is allowed after the first character."""
     fault = name_fault("role", name[0] + name[1:].replace("$", "_")) if name else "role name should not be empty"
     if fault:
         raise BadParameterError(f"Invalid role name: {name}. {fault}")
 
 
 def check_group_name(name: str) -> None:
-    """As collection names."""
+    """Validate a privilege group name, by the rules for collection names."""
     if not name:
         raise PrivilegeGroupNameError(name, "privilege group name should not be empty")
     fault = name_fault("privilege group", name).replace("privilege group name", f"privilege group name {name}")

@@ -1,4 +1,4 @@
-"""What a new collection is, once everything that its request leaves open is settled."""
+"""Validates a CreateCollection request and fills in its defaults."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ PARTITION_KEY_PARTITION_COUNT: Final = 16
 
 
 def checked_creation(request: CreateCollectionRequest, zone: str) -> CreateCollectionRequest:
-    """The request with its schema numbered, its counts and its time zone (`zone` unless it names one) settled, or a
-    typed refusal."""
+    """Return the validated request with field ids, shard and partition counts and time zone (default `zone`) set."""
     schema = request.schema
     check_collection_name(schema.name)
     if request.shard_count > SHARD_COUNT_MAX:

@@ -1,4 +1,4 @@
-"""A proxy's calls about imports of files, with Milvus's texts."""
+"""The proxy's bulk import calls, with Milvus's error messages."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from elanus.objects import paths
 from elanus.rows.files import kind_of
 
 FILES_MAX: Final = 1024
-"""Groups of files in one request."""
+"""Maximum file groups per request."""
 NAME_BYTES_MAX: Final = 512 * 1024
-"""All names of one request, and its options."""
+"""Maximum total size of a request's file names and options."""
 SERVED_OPTIONS: Final = frozenset(("timeout", "sep", "nullkey", WAIT_FOR_INDEX))
 IDLE_OPTIONS: Final = {
     "auto_commit": "true",
@@ -23,11 +23,11 @@ IDLE_OPTIONS: Final = {
     "skip_disk_quota_check": "false",
     "bucket": "",
 }
-"""Options that are served only where they say what holds anyway."""
+"""Options that are accepted only with these values, which match the default behaviour."""
 
 
 class ImportCalls:
-    """See the module's head."""
+    """Validates import requests and forwards them to the coordinator."""
 
     _coordinator: Coordinator
 
@@ -64,8 +64,8 @@ def _check_options(request: ImportRequest) -> None:
         if name not in SERVED_OPTIONS and IDLE_OPTIONS.get(name) != value.lower():
             raise UnsupportedError(f"the import option {name}={value}")
     if request.options.get(WAIT_FOR_INDEX, "true") not in ("true", "false"):
-        raise ImportFailedError(f"the import option {WAIT_FOR_INDEX} is true or false")
-    timeout_s_of(request.options)  # refuses what is no time
+        raise ImportFailedError(f"the import option {WAIT_FOR_INDEX} must be true or false")
+    timeout_s_of(request.options)  # rejects an invalid duration
     separator = request.options.get("sep", ",")
     if len(separator) != 1 or not separator.isascii() or separator in '"\r\n\0':
         raise ImportFailedError(f"unsupported csv separator: {separator!r}")

@@ -1,4 +1,4 @@
-"""Index calls: what can be refused without the coordinator is refused here."""
+"""The validation of index requests that needs no coordinator."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from elanus.rows.schema import checked_added_field
 
 
 def checked_index(entry: CollectionEntry, request: CreateIndexRequest) -> CreateIndexRequest:
-    """The request with its name settled and its parameters in canonical form."""
+    """Return the validated request, with its index name filled in and its parameters in canonical form."""
     check_index_name(request.index_name)
     field = entry.fields.get(request.field) or entry.dynamic
     if field is None:
@@ -32,7 +32,7 @@ def checked_index(entry: CollectionEntry, request: CreateIndexRequest) -> Create
 
 
 def checked_change(entry: CollectionEntry, request: ChangeSchemaRequest) -> ChangeSchemaRequest:
-    """A change of the schema, the field and the index that may come with it in the form in which they are stored."""
+    """Return the validated schema change, with any new field and index in their stored form."""
     change = request.change
     if not isinstance(change, AddFunctionField | AddIndexedField):
         return request
@@ -60,12 +60,12 @@ def _checked_params(entry: CollectionEntry, field: FieldSchema, given: Mapping[s
     if field.data_type.is_vector:
         check_isolated_index(entry, params.get("index_type", ""))
         if params["index_type"] == "AUTOINDEX":
-            return params  # Milvus tells of such an index the metric alone.
+            return params  # Milvus reports only the metric for such an index.
     return params | {key: given[key] for key in (NESTED,) if key in given}
 
 
 def _default_name(entry: CollectionEntry, field: FieldSchema, path: tuple[str, ...]) -> str:
-    """The name that the index of the same path has already, else the path."""
+    """Return the name of the existing index on this path, else a name built from the path."""
     if field.struct_name:
         return field.name
     known = (index.name for index in entry.view.indexes if index.field_id == field.field_id and index.path == path)

@@ -1,6 +1,6 @@
-"""Partition key isolation: a collection whose searches each look at one value of the partition key.
+"""Partition key isolation: each search of the collection covers a single partition key value.
 
-Where the property is set, the filter of every search must pin the key with one `==`, and vector indexes are graphs.
+With the property set, every search filter must fix the key with one `==`, and vector indexes must be HNSW.
 """
 
 from __future__ import annotations
@@ -19,18 +19,17 @@ _UNPINNED: Final = "partition key not found in expr or the expr is invalid when 
 
 
 class IsolatedIndexError(RequestError):
-    """702: the mode cannot change over a vector index."""
+    """Code 702: the isolation mode cannot change while a vector index exists."""
 
     code = 702
 
 
 def is_isolated(properties: Mapping[str, str]) -> bool:
-    """Whether the property is set."""
     return properties.get(ISOLATION_PROPERTY, "false").lower() == "true"
 
 
 def check_isolation(properties: Mapping[str, str], schema: CollectionSchema) -> None:
-    """Isolation needs a partition key."""
+    """Reject isolation on a collection without a partition key."""
     if is_isolated(properties) and schema.partition_key is None:
         raise BadParameterError(
             "partition key isolation mode is enabled but no partition key field is set. "
@@ -39,7 +38,7 @@ def check_isolation(properties: Mapping[str, str], schema: CollectionSchema) -> 
 
 
 def check_isolation_change(entry: CollectionEntry, properties: Mapping[str, str], keys: tuple[str, ...]) -> None:
-    """The mode of a collection with a vector index is fixed."""
+    """Reject changing the isolation mode of a collection that has a vector index."""
     old = is_isolated(entry.view.description.properties)
     new = is_isolated(properties) if ISOLATION_PROPERTY in properties else old and ISOLATION_PROPERTY not in keys
     check_isolation(properties, entry.schema)
@@ -51,7 +50,7 @@ def check_isolation_change(entry: CollectionEntry, properties: Mapping[str, str]
 
 
 def check_isolated_index(entry: CollectionEntry, index_type: str) -> None:
-    """Vector indexes of such a collection are graphs."""
+    """Reject vector index types other than HNSW on an isolated collection."""
     if is_isolated(entry.view.description.properties) and index_type.upper() not in _INDEX_TYPES:
         raise BadParameterError(
             f"partition key isolation mode is enabled, only HNSW is supported, but got index type {index_type}"
@@ -59,7 +58,7 @@ def check_isolated_index(entry: CollectionEntry, index_type: str) -> None:
 
 
 def check_pinned(entry: CollectionEntry, bound: Filter | None) -> None:
-    """Refuse a search of an isolated collection whose filter does not pin the key."""
+    """Reject a search of an isolated collection whose filter does not fix the partition key."""
     key = entry.partition_key
     if key is None or not is_isolated(entry.view.description.properties):
         return
@@ -69,7 +68,7 @@ def check_pinned(entry: CollectionEntry, bound: Filter | None) -> None:
 
 
 def _pins(tree: Tree, field_id: int) -> bool:
-    """Whether the tree is TRUE only where the key has one value; refuses other uses of the key."""
+    """Return whether the filter is TRUE for only one key value. Raises RequestError for other uses of the key."""
     if isinstance(tree, And):
         pinned = [_pins(child, field_id) for child in tree.children]
         return any(pinned)

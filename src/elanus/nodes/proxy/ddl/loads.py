@@ -1,4 +1,4 @@
-"""What a load may ask for."""
+"""Validation of load requests."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from elanus.nodes.proxy.collection_info import CollectionEntry
 
 
 def check_load_fields(entry: CollectionEntry, request: LoadRequest) -> None:
-    """A list of fields must hold all keys and a vector. What is left out cannot be used until it is loaded; it costs no
-    memory either way, since columns are mapped and decoded when they are first used."""
+    """Check that a load field list includes all key fields and a vector field.
+
+    Omitted fields are unusable until loaded. They cost no memory either way, since columns are memory-mapped and
+    decoded on first use.
+    """
     if request.partitions and entry.partition_key is not None:
         raise RequestError("disable load partitions if partition key mode is used")
     if not request.load_fields:

@@ -1,4 +1,4 @@
-"""Names of what can be defined, but fields (`rows.names`), with Milvus's texts."""
+"""Name validation with Milvus's error messages. Field names are checked in `rows.names`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _FIRST_OF_PARTITION: Final = re.compile(r"[A-Za-z0-9_]")
 
 
 def collection_name_fault(name: str) -> str:
-    """What is wrong with it; empty for 1..255 letters, digits and underscores, the first not a digit."""
+    """Return why the name is invalid. Empty for 1..255 letters, digits and underscores not starting with a digit."""
     if not name:
         return "collection name should not be empty"
     fault = name_fault("collection", name)
@@ -24,19 +24,19 @@ def collection_name_fault(name: str) -> str:
 
 
 def check_collection_name(name: str) -> None:
-    """Refuse a name that no collection can have."""
+    """Raise BadParameterError for an invalid collection name."""
     if fault := collection_name_fault(name):
         raise BadParameterError(fault)
 
 
 def check_collection(request: CollectionRequest, *, names_one: bool = True) -> None:
-    """Refuse a request for a name that no collection can have. Without `names_one` the collection may be left out."""
+    """Validate a request's collection name. If `names_one` is False, the name is optional."""
     if request.collection or (names_one and not request.collection_id):
         check_collection_name(request.collection)
 
 
 def check_alias(name: str) -> None:
-    """As collection names."""
+    """Validate an alias, by the rules for collection names."""
     if not name:
         raise BadParameterError("collection alias should not be empty")
     fault = name_fault("collection", name).replace("collection name", "collection alias")
@@ -45,7 +45,7 @@ def check_alias(name: str) -> None:
 
 
 def check_partition_name(name: str) -> None:
-    """May start with a digit and hold dashes."""
+    """Validate a partition name, which may start with a digit and contain dashes."""
     fault = ""
     if not name.strip():
         fault = "Partition name should not be empty."
@@ -60,7 +60,7 @@ def check_partition_name(name: str) -> None:
 
 
 def check_index_name(name: str) -> None:
-    """Empty is fine: the server chooses."""
+    """Validate an index name. An empty name is valid: the server chooses one."""
     if not name:
         return
     if len(name) > NAME_LENGTH_MAX:
@@ -78,7 +78,7 @@ def check_index_name(name: str) -> None:
 
 
 def check_database_name(name: str) -> None:
-    """As collection names, with a code of its own."""
+    """Validate a database name: the rules for collection names, but a different error code."""
     fault = name_fault("database", name) if name else "database name couldn't be empty"
     if fault:
         raise DatabaseNameError(name, prefix=fault)

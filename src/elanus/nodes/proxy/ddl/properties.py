@@ -1,7 +1,7 @@
-"""Rules for the properties of collections and fields.
+"""Validation of collection and field properties.
 
-Keys that this server does not know are kept and shown, as Milvus does. Keys that would change what a request means, and
-that are not served, are refused.
+Unknown keys are stored and returned, as in Milvus. Unsupported keys that would change the meaning of requests are
+rejected.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _UNSERVED_KEYS: Final = {
     "query_mode": "large_topk",
     "rls.enabled": "true",
 }
-"""Property and the value that is refused."""
+"""Unsupported properties, each with the value that is rejected."""
 _CIPHER_KEYS: Final = frozenset({"cipher.enabled", "cipher.ezID", "cipher.key"})
 _FIELD_KEYS: Final = ("max_length", "max_capacity", "mmap.enabled", "field.description")
 _INDEX_KEYS: Final = ("mmap.enabled", "indexoffsetcache.enabled", "warmup")
@@ -45,7 +45,7 @@ _HELD_KEYS: Final = ("mmap.enabled", "lazyload.enabled")
 
 
 def check_collection_properties(properties: Mapping[str, str]) -> None:
-    """Refuse values that cannot be, and what is not served."""
+    """Reject invalid values and unsupported properties."""
     check_any_properties(properties)
     if TTL_PROPERTY in properties:
         _check_ttl(properties[TTL_PROPERTY])
@@ -59,7 +59,7 @@ def check_collection_properties(properties: Mapping[str, str]) -> None:
 
 
 def check_any_properties(properties: Mapping[str, str]) -> None:
-    """What holds for those of collections and of databases."""
+    """Apply the checks that collection and database properties share."""
     for key in _COUNT_KEYS:
         count = whole_number(properties.get(key, "0"))
         if count is None or count < 0:
@@ -93,7 +93,7 @@ def _check_ttl(text: str) -> None:
 
 
 def check_expiry(properties: Mapping[str, str], schema: CollectionSchema) -> None:
-    """Whether rows can live as long as these properties of a collection say, all of them taken together."""
+    """Validate the TTL properties against each other and the schema."""
     name = properties.get(TTL_FIELD_PROPERTY, "")
     if not name:
         return
@@ -107,7 +107,7 @@ def check_expiry(properties: Mapping[str, str], schema: CollectionSchema) -> Non
 
 
 def check_alteration(request: AlterPropertiesRequest) -> None:
-    """The rules that every alteration obeys, and those of collection properties."""
+    """Apply the checks common to all alter requests, and those for collection properties."""
     if request.properties and request.delete_keys:
         raise BadParameterError("cannot provide both DeleteKeys and ExtraParams")
     if not request.properties and not request.delete_keys:
@@ -126,13 +126,13 @@ def check_alteration(request: AlterPropertiesRequest) -> None:
 
 
 def check_ciphers_stay(properties: Mapping[str, str], delete_keys: tuple[str, ...]) -> None:
-    """Whether files are encrypted is said when a database is made."""
+    """Reject changes to encryption properties, which are fixed when a database is created."""
     if not _CIPHER_KEYS.isdisjoint((*properties, *delete_keys)):
         raise BadParameterError("can not alter cipher related properties")
 
 
 def check_field_alteration(request: AlterPropertiesRequest, entry: CollectionEntry) -> None:
-    """What may change about a field after its creation."""
+    """Check that a request alters only the mutable properties of a field."""
     field = entry.fields.get(request.field)
     is_struct = any(struct.name == request.field for struct in entry.schema.structs)
     if not is_struct and (field is None or field.is_dynamic):
@@ -165,8 +165,11 @@ def _check_bound(request: AlterPropertiesRequest, key: str, largest: int) -> Non
 
 
 def check_change(request: AlterPropertiesRequest, entry: CollectionEntry) -> None:
-    """What cannot change in this collection: how long rows live to what its schema does not allow; and while the
-    collection is loaded, anything of an index and how data is held."""
+    """Validate an alter request against the collection's current state.
+
+    The TTL must suit the schema. While the collection is loaded, index properties and storage properties (mmap, lazy
+    load, warmup) cannot change.
+    """
     if not request.field and not request.index_name:
         kept = {
             key: value for key, value in entry.view.description.properties.items() if key not in request.delete_keys

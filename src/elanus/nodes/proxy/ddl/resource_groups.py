@@ -1,4 +1,4 @@
-"""A proxy's calls about resource groups and replicas, which it hands on to the coordinator."""
+"""The proxy's resource group and replica calls."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from elanus.rows.names import name_fault
 
 
 class ResourceGroupCalls:
-    """See the module's head."""
+    """Validates resource group and replica requests and forwards them to the coordinator."""
 
     _coordinator: Coordinator
 

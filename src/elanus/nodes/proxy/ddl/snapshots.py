@@ -1,4 +1,4 @@
-"""A proxy's calls about snapshots of collections."""
+"""The proxy's collection snapshot calls."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PIN_S_MAX: Final = 30 * 86_400
 
 
 class SnapshotCalls:
-    """See the module's head."""
+    """Validates snapshot requests and forwards them to the coordinator."""
 
     _coordinator: Coordinator
 

@@ -1,1 +1,1 @@
-"""Searches and queries: `reader` asks the shards, the other modules say what to ask and what to make of the answers."""
+"""Searches and queries. `reader` calls the shards; the other modules plan the reads and process the results."""

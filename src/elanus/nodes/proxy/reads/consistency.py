@@ -1,7 +1,7 @@
-"""How fresh a read must be, from what the client sent (contract of Milvus, legacy forms included).
+"""Derives a read's consistency requirement from the request, following Milvus, including its legacy forms.
 
-Strong and Bounded reads need no timestamp: their shards answer at the last applied position with evidence of the
-right age. Session and Customized name a timestamp; a read of an iterator is pinned to one.
+Strong and Bounded reads need no timestamp: shards answer at their last applied position after a sufficiently recent
+term check. Session and Customized reads name a timestamp, and an iterator's reads are pinned to one.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from elanus.model.types import ConsistencyLevel
 from elanus.nodes.proxy.collection_info import CollectionEntry
 
 _LITERAL_MIN: Final = 1 << COUNTER_BITS
-"""Smaller values are signs (0 strong, 1 eventually, 2 bounded), not times."""
+"""Smaller values are markers (0 strong, 1 eventually, 2 bounded), not timestamps."""
 _SIGNS: Final = {1: ConsistencyLevel.EVENTUALLY, 2: ConsistencyLevel.BOUNDED}
 
 
 class Freshness(NamedTuple):
-    """For `ShardRead`: level, the least timestamp to be seen, and the exact one (0: the last applied)."""
+    """A `ShardRead`'s consistency level, minimum visible timestamp, and exact read timestamp (0: last applied)."""
 
     level: ConsistencyLevel
     guarantee_timestamp: int = 0
@@ -27,7 +27,7 @@ class Freshness(NamedTuple):
 
 
 def freshness(sent: Consistency, entry: CollectionEntry, *, is_iterator: bool = False) -> Freshness:
-    """What the shards are asked for."""
+    """Return the consistency requirement to send to the shards."""
     literal = sent.guarantee_timestamp if sent.guarantee_timestamp >= _LITERAL_MIN else 0
     if is_iterator and literal:
         return Freshness(ConsistencyLevel.CUSTOMIZED, literal, literal)

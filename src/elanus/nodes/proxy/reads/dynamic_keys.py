@@ -1,4 +1,4 @@
-"""Of the dynamic field only the keys that are asked for: clients show whatever they get, and the rest may be long."""
+"""Projects the dynamic field to the requested keys, since clients show all they receive and the rest may be large."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 def with_keys(column: Column, keys: tuple[str, ...]) -> Column:
-    """Each object with these keys alone, as far as it has them, and their values as they are spelled."""
+    """Reduce each JSON object to those of `keys` that it has, copying their values verbatim."""
     documents = cast(pa.Array, column.values).to_pylist()
     return Column(pa.array([_chosen(keys, one) for one in documents], pa.large_binary()), column.valid)
 
@@ -23,5 +23,5 @@ def _chosen(keys: tuple[str, ...], document: bytes) -> bytes:
     try:
         found = _OBJECTS.decode(document)
     except msgspec.DecodeError:
-        return document  # empty, or spelled as only other readers take it: then all of it
+        return document  # empty, or JSON that only lenient parsers accept: return it whole
     return _encode({key: found[key] for key in keys if key in found})

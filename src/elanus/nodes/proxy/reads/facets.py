@@ -1,7 +1,7 @@
-"""Facets: from the buckets that a client asks for to a grouped search, and from its hits to the buckets.
+"""Facets: turns a search aggregation into a grouped search, and its hits into buckets.
 
-The hits that count are the nearest ones of each combination of all levels' fields: as many of each as the largest
-number of hits that a level shows, else one. So counts and metrics are about these, not about the whole collection.
+Only the nearest hits of each combination of all levels' key fields count: as many as the largest `top_hits` of any
+level, or one. So counts and metrics describe these hits, not the whole collection.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from elanus.search.merging.reduce import merging_us, queries_of
 LEVEL_COUNT_MAX: Final = 4
 KEY_COUNT_MAX: Final = 10
 ENTRY_COUNT_MAX: Final = 10_000
-"""Queries times buckets of all levels times hits of each."""
+"""Limit on queries × buckets of all levels × hits per bucket."""
 _SCORE: Final = "_score"
 _FUNCTIONS: Final = ("count", "sum", "avg", "min", "max")
 _DIRECTIONS: Final = {"": False, "asc": False, "desc": True}
@@ -51,14 +51,14 @@ _OPTIONS: Final = ("offset", "iterator", "group_by_field", "group_by_fields", "o
 
 
 class FacetReader:
-    """Answers searches with an aggregation, through a `Reader`."""
+    """Runs searches that have an aggregation, using a `Reader`."""
 
     def __init__(self, reader: Reader, routes: Routes) -> None:
         self._reader = reader
         self._routes = routes
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        """The buckets of each query."""
+        """Return the buckets of each query."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
     async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
@@ -73,8 +73,8 @@ class FacetReader:
 
 
 class Facets(NamedTuple):
-    """How a search with an aggregation is made: `k` groups; `levels` of buckets, with the fields that their metrics are
-    shown as; and the fields that are read for all that."""
+    """The plan of an aggregating search: `k` groups, the bucket `levels`, their output fields, and the fields
+    to read."""
 
     grouping: Grouping
     k: int
@@ -84,9 +84,9 @@ class Facets(NamedTuple):
     read_ids: tuple[int, ...]
 
 
-# --- from the request -----------------------------------------------------------------------------------------------
+# --- request --------------------------------------------------------------------------------------------------------
 def facets_of(entry: CollectionEntry, request: SearchRequest, query_count: int) -> Facets:
-    """Check what is asked for. Raises what the client is told."""
+    """Validate the aggregation and plan it. Raises client-facing errors."""
     asked = request.aggregation
     _check_combinations(request)
     if len(asked) > LEVEL_COUNT_MAX:
@@ -127,7 +127,7 @@ def _check_combinations(request: SearchRequest) -> None:
 
 
 def _searched_size(level: BucketLevel) -> int:
-    """Buckets that are looked for."""
+    """Return the number of buckets to search for."""
     if level.size <= 0:
         raise BadParameterError(f"search_aggregation size must be positive, got {level.size}")
     if level.top_hits is not None and level.top_hits <= 0:
@@ -195,7 +195,7 @@ def _sorted_id(entry: CollectionEntry, name: str) -> int:
 
 
 def _metric(entry: CollectionEntry, asked: BucketMetric) -> tuple[Aggregate, FieldSchema]:
-    """The aggregate, and the field that its outcome is shown as."""
+    """Return a metric's aggregate and the field that describes its result."""
     function, name = asked.function.lower(), asked.field
     if function not in _FUNCTIONS:
         raise BadParameterError(
@@ -218,7 +218,7 @@ def _metric(entry: CollectionEntry, asked: BucketMetric) -> tuple[Aggregate, Fie
 
 
 def _read_ids(levels: Sequence[BoundLevel]) -> Iterator[int]:
-    """The fields that the buckets are made from."""
+    """Yield the ids of the fields needed to build the buckets."""
     for level in levels:
         yield from level.key_ids
         yield from (one.field_id for one in level.metrics if one.field_id > 0)
@@ -226,27 +226,26 @@ def _read_ids(levels: Sequence[BoundLevel]) -> Iterator[int]:
 
 
 def _shown_fields(request: SearchRequest, plan: SearchPlan) -> tuple[FieldSchema, ...]:
-    """The output fields that hits in buckets can bring: those that are one value. Others are refused where they are
-    named."""
+    """Return the output fields that hits in buckets can carry: those with a single value. Naming others is an error."""
     refused = next((field for field in plan.outputs.fields if field.data_type not in _SHOWN_TYPES), None)
     if refused is not None and "*" not in request.output_fields:
         raise UnsupportedError(f"output field {refused.name} of type {refused.data_type.label} in the hits of buckets")
     return tuple(field for field in plan.outputs.fields if field.data_type in _SHOWN_TYPES)
 
 
-# --- to the reply ---------------------------------------------------------------------------------------------------
+# --- reply ----------------------------------------------------------------------------------------------------------
 def _reply(
     entry: CollectionEntry, plan: SearchPlan, facets: Facets, fields: Sequence[FieldSchema], hits: Hits
 ) -> SearchReply:
-    """Buckets alone: the hits are in them."""
+    """Build the reply, whose hits appear only inside the buckets."""
     form = TimeForm(plan.time_form.zone)
     read = {field.field_id: field for field in entry.schema.fields if field.field_id in facets.read_ids}
     read |= {field.field_id: field for field in fields}
-    # A search that finds nothing may bring no columns.
+    # A search without hits may return no columns.
     columns = {field_id: hits.fields.get(field_id) or empty_column(field) for field_id, field in read.items()}
     by_score = None
     if len(facets.levels) > 1:
-        # They come in groups; within a bucket of many groups the nearest ones are to be the first.
+        # Hits arrive by group, but a bucket that spans several groups must list the nearest first.
         queries = queries_of([hits], len(hits.counts))
         by_score = np.lexsort((-hits.scores if plan.larger_is_better else hits.scores, queries))
     hits = msgspec.structs.replace(hits, fields=columns)

@@ -1,8 +1,8 @@
-"""Filters as the proxy needs them: checked before anything is sent, and looked into for primary keys.
+"""Filter handling on the proxy: validation before anything is sent, and key extraction.
 
-A filter that is nothing but `pk == v` or `pk in [...]` names its rows: a delete needs no read for it. A filter that
-names keys among other things lets a read ask only the shards that own them, and one that names partition keys only the
-partitions.
+A filter that is only `pk == v` or `pk in [...]` identifies its rows, so a delete needs no read. A filter that restricts
+the primary key among other conditions lets a read skip the other shards, and one that restricts the partition key lets
+it skip the other partitions.
 """
 
 from __future__ import annotations
@@ -27,8 +27,11 @@ from elanus.rows.routing import hashed_partitions, numbered_partitions
 def checked_filter(
     entry: CollectionEntry, text: str, templates: Mapping[str, Any], plan: str = "query", zone: str = ""
 ) -> Filter:
-    """The bound filter; `plan` is the word Milvus uses in the refusal. Times without an offset are read in `zone`,
-    which is the collection's unless given."""
+    """Parse and bind a filter.
+
+    `plan` is the word that Milvus uses in the error message. Timestamps without an offset are interpreted in `zone`, by
+    default the collection's.
+    """
     with _refusing(plan):
         bound = parse_filter(text, entry.schema, templates, zone or entry.timezone, entry.casts)
     return _loaded(entry, bound, plan)
@@ -37,7 +40,7 @@ def checked_filter(
 async def weighed_filter(
     compute: Compute, entry: CollectionEntry, text: str, templates: Mapping[str, Any], zone: str, plan: str = "query"
 ) -> Filter:
-    """`checked_filter`, on a thread where the filter is long."""
+    """Like `checked_filter`, but parse long filters on a thread."""
     with _refusing(plan):
         bound = await parse_weighed(compute, text, entry.schema, templates, zone, entry.casts)
     return _loaded(entry, bound, plan)
@@ -55,7 +58,7 @@ def _refusing(plan: str) -> Iterator[None]:
 
 
 def _loaded(entry: CollectionEntry, bound: Filter, plan: str) -> Filter:
-    """The filter, refused where it looks at a field that is not loaded."""
+    """Return the filter. Raises BadParameterError if it uses a field that is not loaded."""
     unloaded = entry.unloaded_field_ids & bound.field_ids
     if unloaded:
         name = next(field.name for field in entry.schema.fields if field.field_id in unloaded)
@@ -65,7 +68,7 @@ def _loaded(entry: CollectionEntry, bound: Filter, plan: str) -> Filter:
 
 
 def check_searched_elements(plan: SearchPlan, bound: Filter) -> None:
-    """A search with `element_filter` finds elements of that same struct array."""
+    """Check that a search with `element_filter` searches the elements of the same struct array."""
     if bound.elements is None:
         return
     struct = bound.elements.operand.name
@@ -77,21 +80,19 @@ def check_searched_elements(plan: SearchPlan, bound: Filter) -> None:
 
 
 def is_always_true(bound: Filter) -> bool:
-    """Whether the filter leaves nothing out."""
+    """Return whether the filter trivially matches every row."""
     return bound.sample is None and (bound.root is None or (isinstance(bound.root, Always) and bound.root.value))
 
 
 def listed_keys(entry: CollectionEntry, bound: Filter, *, exact: bool) -> Column | None:
-    """The distinct primary keys that the filter lists, None when it names none. With `exact` the filter is nothing but
-    that list, otherwise it may say more."""
+    """Return the distinct primary keys that the filter lists, or None. With `exact`, it may contain nothing else."""
     return _column(named_values(bound, entry.primary.field_id, exact=exact))
 
 
 def pinned_partitions(
     entry: CollectionEntry, bound: Filter, partition_ids: tuple[int, ...] | None
 ) -> tuple[int, ...] | None:
-    """Of `partition_ids` (None: all) those that can hold rows with the partition keys the filter names; at least one,
-    since a read of none is no read."""
+    """Prune `partition_ids` (None: all) by the filter's partition keys. Keeps at least one, since a read needs one."""
     if entry.partition_key is None:
         return partition_ids
     keys = _column(named_values(bound, entry.partition_key.field_id))

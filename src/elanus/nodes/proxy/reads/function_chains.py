@@ -1,4 +1,4 @@
-"""Function chains at the proxy: which ones go with a search, and the one that runs over all its hits."""
+"""Function chains on the proxy: validates a search's chains and runs the one that applies to all its hits."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from elanus.search.ranking.function_chain import ChainRun
 
 
 def checked_chains(entry: CollectionEntry, plan: SearchPlan, request: SearchRequest) -> Mapping[Stage, Chain]:
-    """The chains of a search."""
+    """Validate a search's function chains and return them by stage."""
     if not request.chains:
         return {}
     if request.function_score is not None:
@@ -38,14 +38,14 @@ def checked_chains(entry: CollectionEntry, plan: SearchPlan, request: SearchRequ
 
 
 def check_judges(entry: CollectionEntry, chain: Chain) -> None:
-    """Refuse a model that cannot be asked, before anything is searched for it."""
+    """Reject an unusable reranking model before any search is run."""
     for step in chain.steps:
         if isinstance(step, Map) and isinstance(step.expression, Judge):
             entry.services.models.judge(step.expression.params)
 
 
 async def chained_hits(entry: CollectionEntry, compute: Compute, hits: Hits, chain: Chain) -> Hits:
-    """The hits after all steps, in the order in which these leave them. The hits bring the fields that it names."""
+    """Apply the chain's steps and return the hits in their final order. They must carry the fields that it uses."""
     if not len(hits.scores):
         return hits
     run, cost_us = ChainRun(hits, chain), merging_us([hits])

@@ -1,4 +1,4 @@
-"""Grouping parameters of a search: which field, fields or JSON path, how many of each group."""
+"""Parses a search's grouping parameters: the field, fields or JSON path, and the group size."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ GROUPED_TYPES: Final = frozenset({*_CAST_TYPES.values(), DataType.TIMESTAMPTZ})
 
 
 def grouping_of(entry: CollectionEntry, params: Mapping[str, str]) -> Grouping | None:
-    """The grouping that is asked for; None where there is none."""
+    """Return the requested grouping, or None."""
     name = params.get("group_by_field", "")
     names = [one.strip() for one in params.get("group_by_fields", "").split(",") if one.strip()]
     if name and names:
@@ -61,7 +61,7 @@ def grouping_of(entry: CollectionEntry, params: Mapping[str, str]) -> Grouping |
 
 
 def _grouped(entry: CollectionEntry, name: str) -> FieldSchema:
-    """One of several fields that are grouped by."""
+    """Resolve and validate one field of a multi-field grouping."""
     field = entry.fields.get(name)
     if field is None or field.is_dynamic:
         raise FieldNotFoundError(name, prefix="groupBy field not found in schema")
@@ -72,7 +72,7 @@ def _grouped(entry: CollectionEntry, name: str) -> FieldSchema:
 
 
 def grouping_by(fields: Sequence[FieldSchema], size: int, *, is_strict: bool) -> Grouping:
-    """Groups of equal values in all of these fields, at least one; of a repeated one once."""
+    """Return a grouping by one or more fields, ignoring duplicates."""
     first, *further = dict.fromkeys(field.field_id for field in fields)
     return Grouping(
         field_id=first,
@@ -86,7 +86,7 @@ def grouping_by(fields: Sequence[FieldSchema], size: int, *, is_strict: bool) ->
 def outgoing_groups(
     entry: CollectionEntry, grouping: Grouping | None, hits: Hits, time_form: TimeForm
 ) -> tuple[OutgoingField, ...]:
-    """The columns of group values."""
+    """Return the reply's columns of group values."""
     if grouping is None or hits.groups is None:
         return ()
     by_id = {field.field_id: field for field in entry.schema.fields}
@@ -114,7 +114,7 @@ def _group_size(params: Mapping[str, str]) -> int:
 
 
 def _path(entry: CollectionEntry, field: FieldSchema, text: str) -> tuple[str | int, ...]:
-    """The path in the field that `text` names as filters name it."""
+    """Parse `text`, written in filter syntax, as a JSON path within the field."""
     try:
         root = parse_filter(f"exists {text}", entry.schema).root
     except FilterError as error:
@@ -125,7 +125,7 @@ def _path(entry: CollectionEntry, field: FieldSchema, text: str) -> tuple[str | 
 
 
 def _engine_name(data_type: DataType) -> str:
-    """The engine's name of a type: VECTOR_FLOAT, INT64, JSON."""
+    """Return the type's name in Milvus's engine, such as VECTOR_FLOAT, INT64 or JSON."""
     if data_type.is_vector:
         return "VECTOR_" + data_type.name.removesuffix("_VECTOR")
     return data_type.name

@@ -1,8 +1,8 @@
-"""Marks the words that a search asked for in the texts of its hits, once it is done.
+"""Highlights the query terms in the text fields of a search's hits.
 
-In a hybrid search each single one may say what is marked, and clients give the same highlighter to all of them. The
-words of those that search texts are marked; of the others only what is asked for by name. Where several mark words in
-one field, the first says how they are shown.
+In a hybrid search each sub-search may have a highlighter, and clients give all of them the same one. Full-text
+sub-searches contribute their query terms; the others contribute only explicit highlight queries. If several highlight
+the same field, the first determines the format.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from elanus.text.tokens import Tokens
 AnySearch = TypeVar("AnySearch", SearchRequest, HybridSearchRequest)
 
 _BYTE_US: Final = 0.1
-"""Of a text that is analysed, and whose words are looked at one by one."""
+"""Estimated cost per byte of analyzing and highlighting text."""
 _ALL: Final = "*"
 
 
 class _Marks(msgspec.Struct, frozen=True):
-    """What is marked in a field, and how: the terms of every query, and those of each one alone."""
+    """How to highlight one field: the terms common to all queries, and those of each query."""
 
     field: FieldSchema
     how: Highlighting
@@ -46,23 +46,23 @@ class _Marks(msgspec.Struct, frozen=True):
     by_query: tuple[frozenset[str], ...] = ()
 
     def terms(self, query: int) -> frozenset[str]:
-        """In the hits of that query."""
+        """Return the terms to highlight in this query's hits."""
         return self.always | self.by_query[query] if self.by_query else self.always
 
     def joined(self, other: _Marks) -> _Marks:
-        """The terms of both, shown as these are."""
+        """Return the union of both sets of terms, with this one's format."""
         pairs = zip_longest(self.by_query, other.by_query, fillvalue=frozenset[str]())
         by_query = tuple(one | another for one, another in pairs)
         return msgspec.structs.replace(self, always=self.always | other.always, by_query=by_query)
 
     @property
     def language_field(self) -> str | None:
-        """The field that says which of several analyzers a row's text has."""
+        """The field that selects each row's analyzer, if this field has several."""
         analyzers = several_analyzers(self.field)
         return None if analyzers is None else analyzers.by_field
 
     def tokens(self, texts: pa.Array, languages: Column | None) -> Tokens:
-        """Of texts in rows with these languages."""
+        """Tokenize the texts, each with the analyzer for its row's language."""
         analyzers = several_analyzers(self.field)
         if analyzers is None or languages is None:
             return field_analyzer(self.field).tokens(texts)
@@ -70,7 +70,7 @@ class _Marks(msgspec.Struct, frozen=True):
 
 
 class NothingToHighlightError(ElanusError):
-    """5, as Milvus has it: a search by text through a field that no text is behind."""
+    """Code 5, as in Milvus: a text search on a field that has no BM25 input field."""
 
     code = 5
     action = Action.FIX_REQUEST
@@ -87,8 +87,10 @@ async def search_highlighted(
     request: AnySearch,
     search: Callable[[AnySearch], Awaitable[SearchReply]],
 ) -> SearchReply:
-    """What `search` finds, with fragments of the fields that highlighters name. These are fetched with the hits, and
-    leave them again where they were not asked for."""
+    """Run `search` and add highlighted fragments.
+
+    The highlighted fields are fetched with the hits, and removed again unless they are output fields.
+    """
     waits = any(map(analysis_waits, schema.fields))
     marks: Mapping[str, _Marks] = await run_analysis(compute, waits, 0.0, _marks, schema, highlighted(request))
     read = {*marks, *(language for one in marks.values() if (language := one.language_field) is not None)}
@@ -116,13 +118,13 @@ async def search_highlighted(
 
 
 def highlighted(request: SearchRequest | HybridSearchRequest) -> Sequence[SearchRequest]:
-    """The searches of a request that have a highlighter."""
+    """Return the request's searches that have a highlighter."""
     searches = request.requests if isinstance(request, HybridSearchRequest) else (request,)
     return [one for one in searches if one.highlighter is not None]
 
 
 def _marks(schema: CollectionSchema, requests: Sequence[SearchRequest]) -> Mapping[str, _Marks]:
-    """What is to be marked in each field, by the field's name."""
+    """Return what to highlight, by field name."""
     marks = []
     ways = [highlighting(request.highlighter or {}) for request in requests]
     by_text = [(one, how) for one, how in zip(requests, ways, strict=True) if how.marks_search_text]
@@ -148,14 +150,14 @@ def _terms(field: FieldSchema, text: str, request: SearchRequest) -> frozenset[s
 
 
 def _counted_text(schema: CollectionSchema, request: SearchRequest) -> str:
-    """The field whose words are searched; empty where others than words are."""
+    """Return the name of the searched field's BM25 input, or an empty string if this is not a full-text search."""
     searched = request.params.get("anns_field") or next((field.name for field in schema.vector_fields), "")
     functions = (one for one in schema.functions if searched in one.output_field_names)
     return next((one.input_field_names[0] for one in functions if one.function_type == FunctionType.BM25), "")
 
 
 def _searched_text(schema: CollectionSchema, request: SearchRequest) -> FieldSchema:
-    """The same, for a request that wants its words marked."""
+    """Return the BM25 input field of a search that highlights its query text. Raises if it has none."""
     counted = _counted_text(schema, request)
     if counted:
         if request.query_type is not DataType.VARCHAR:

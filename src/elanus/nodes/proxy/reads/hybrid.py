@@ -1,8 +1,8 @@
-"""Hybrid search: several searches at one moment, their hits fused by a ranker.
+"""Hybrid search: several searches at one read timestamp, whose hits are fused by a ranker.
 
-Each single search keeps its own vectors, field, filter and limit; partitions, output fields, freshness, page and
-grouping are those of the whole. What a ranker says of a row depends on how deep each search looked, so that no search
-looks deeper for a later page: all pages are cuts of one ranking, which ends with what the searches found.
+Each sub-search has its own vectors, field, filter and limit. Partitions, output fields, consistency, paging and
+grouping come from the whole request. A row's fused score depends on each sub-search's depth, so depth does not grow
+with the offset: all pages are slices of one ranking, which ends with the sub-searches' hits.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ SEARCH_COUNT_MAX: Final = 1024
 _WHOLE_KEYS: Final = frozenset(
     ("offset", "group_by_field", "group_size", "strict_group_size", "json_path", "json_type", "strict_cast")
 )
-"""Parameters that a single search takes from the whole, or does without."""
+"""Parameters that a sub-search inherits from the whole request, or ignores."""
 _PASSED_KEYS: Final = ("group_by_field", "group_size", "strict_group_size")
 
 
 class _Ranking(NamedTuple):
-    """What `rank_params` say."""
+    """The parsed `rank_params`."""
 
     ranker: AnyRanker
     limit: int
@@ -66,12 +66,12 @@ class _Ranking(NamedTuple):
 
     @property
     def read_ids(self) -> tuple[int, ...]:
-        """Fields that are looked at (0: none)."""
+        """The ids of the fields that ranking reads (0: none)."""
         return (self.ranker.input_field_id, *(self.chain.field_ids.values() if self.chain is not None else ()))
 
 
 class _Single(NamedTuple):
-    """One search: its plan, what the shards are asked for (None: no query has a vector), the queries that are asked."""
+    """A sub-search: its plan, its shard read (None if no query has a vector), and the positions of the queries sent."""
 
     plan: SearchPlan
     read: ShardRead | None
@@ -79,20 +79,20 @@ class _Single(NamedTuple):
 
     @property
     def metric(self) -> Metric:
-        """What the scores are like: a chain makes them such that larger is better, as inner products are."""
+        """The metric that describes the scores. A function chain makes larger scores better, like inner product."""
         vector = None if self.read is None else self.read.vector
         return Metric.IP if vector is not None and vector.is_scored_anew else Metric(self.plan.metric)
 
 
 class HybridReader:
-    """Fuses searches made through a `Reader`."""
+    """Runs sub-searches with a `Reader` and fuses their hits."""
 
     def __init__(self, reader: Reader, routes: Routes) -> None:
         self._reader = reader
         self._routes = routes
 
     async def search(self, request: HybridSearchRequest) -> SearchReply:
-        """The best rows over all searches."""
+        """Return the best rows across all sub-searches."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
     async def _search(self, entry: CollectionEntry, request: HybridSearchRequest) -> SearchReply:
@@ -149,7 +149,7 @@ class HybridReader:
         return _Single(plan, with_fields(entry, read, ranking.read_ids), places)
 
     async def _hits(self, entry: CollectionEntry, singles: Sequence[_Single], query_count: int) -> list[Hits]:
-        """The hits of each search."""
+        """Return the hits of each sub-search."""
         reads = [single.read for single in singles if single.read is not None]
         answers = iter(await self._reader.searched(entry, reads) if reads else ())
         parts: list[Hits] = []
@@ -163,7 +163,7 @@ class HybridReader:
 
 
 def _find_one_struct(singles: Sequence[_Single]) -> bool:
-    """Whether all searches look for elements of one struct, so that the hits are elements, too."""
+    """Return whether all sub-searches find elements of the same struct array, making the fused hits elements too."""
     structs = {single.plan.field.struct_name if single.plan.finds_elements else "" for single in singles}
     if len(structs) > 1 or "" in structs:
         return False
@@ -173,7 +173,7 @@ def _find_one_struct(singles: Sequence[_Single]) -> bool:
 
 
 def _rows_of(singles: Sequence[_Single], parts: Sequence[Hits]) -> list[Hits]:
-    """The hits with elements turned into rows."""
+    """Collapse element hits into row hits."""
     return [
         collapsed(part, single.plan.collapse or BEST, larger_is_better=single.metric.larger_is_better)
         for single, part in zip(singles, parts, strict=True)
@@ -192,7 +192,7 @@ def _query_count(request: HybridSearchRequest) -> int:
 
 
 def _narrowed(whole: HybridSearchRequest, one: SearchRequest) -> SearchRequest:
-    """A single search as it is run; one without a limit of its own looks as far as any page may reach."""
+    """Return a sub-search as it is run. Without a limit of its own, it searches to the maximum depth."""
     params = {key: value for key, value in one.params.items() if key not in _WHOLE_KEYS}
     if iterates(params) or params.get("search_iter_v2", "").lower() == "true":
         raise RequestError("search iterator is not supported in hybrid search")

@@ -1,13 +1,13 @@
-"""Pages of a search iterator as older clients ask for them: as range searches.
+"""The legacy search iterator, whose clients fetch each batch with a range search.
 
-For each page such a client searches a range of distances that begins where the last page ended. It guesses the range's
-outer bound, and ends the iteration after twenty guesses without a full page. So it can miss rows that lie much farther
-away than the others. The server knows better: the next page is simply the nearest rows beyond the inner bound. So it
-ignores the outer bound, unless the user has set one.
+Each batch searches a distance range that starts where the last batch ended. The client guesses the range's outer bound
+and stops after twenty guesses without a full batch, so it can miss rows that are much farther away than the rest. The
+next batch is really just the nearest rows beyond the inner bound, so the server ignores the outer bound unless the user
+set one.
 
-It can tell by the first page, which has an outer bound only if the user set it. Later pages carry the timestamp of the
-first one, by which the proxy finds what it noted then. A proxy that did not answer the first page searches the range as
-it is asked for.
+The first batch reveals this, because it has an outer bound only if the user set it. Later batches carry the first one's
+timestamp, by which the proxy finds what it recorded then. A proxy that did not serve the first batch searches the range
+as requested.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from elanus.nodes.proxy.reads.search_plan import iterates, query_bytes, search_p
 from elanus.nodes.proxy.shard_router import Routes
 
 KEPT_MAX: Final = 4096
-"""Iterators of which it is known whether they have an outer edge of their own."""
+"""Number of iterators for which the proxy remembers whether the user set an outer bound."""
 _EDGES: Final = ("radius", "range_filter")
 
 
 class RangePageReader:
-    """Answers searches of iterators that the server does not page, through a `Reader`."""
+    """Serves legacy search iterators, using a `Reader`."""
 
     def __init__(self, reader: Reader, routes: Routes) -> None:
         self._reader = reader
@@ -41,7 +41,7 @@ class RangePageReader:
         self._is_open: OrderedDict[bytes, bool] = OrderedDict()
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        """The page."""
+        """Return the iterator's next batch."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
     async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
@@ -53,7 +53,7 @@ class RangePageReader:
             return await self._reader.search(_with_engine(request, {"radius": edge}) if is_open else request)
         reply = await self._reader.search(request)
         identity = _identity(request, reply.session_timestamp)
-        # Two iterators that nothing tells apart: neither is open unless both are.
+        # If two iterators are indistinguishable, treat them as unbounded only if both are.
         self._is_open[identity] = self._is_open.pop(identity, True) and plan.radius is None
         if len(self._is_open) > KEPT_MAX:
             self._is_open.popitem(last=False)
@@ -61,12 +61,12 @@ class RangePageReader:
 
 
 def asks_for_range_page(request: SearchRequest) -> bool:
-    """Whether an iterator of an older client asks."""
+    """Return whether the request comes from a legacy search iterator."""
     return iterates(request.params)
 
 
 def _engine(request: SearchRequest) -> dict[str, Any]:
-    """The index's parameters, which were checked."""
+    """Return the index search parameters, which are already validated."""
     return dict(json.loads(request.params.get("params") or "{}"))
 
 
@@ -76,7 +76,7 @@ def _with_engine(request: SearchRequest, changed: dict[str, Any]) -> SearchReque
 
 
 def _identity(request: SearchRequest, moment: int) -> bytes:
-    """The same for all pages of an iterator: filter, limit and edges change from one to the next."""
+    """Return a key shared by all batches of an iterator. It omits the filter, limit and bounds, which vary."""
     engine = {key: value for key, value in _engine(request).items() if key not in _EDGES}
     params = {key: value for key, value in request.params.items() if key not in (*_EDGES, "params", "topk", "limit")}
     told = json.dumps(

@@ -1,4 +1,4 @@
-"""The order that a read asks for: `price:desc,meta["size"]:asc:nulls_first`."""
+"""Parses a read's sort order, such as `price:desc,meta["size"]:asc:nulls_first`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _PART: Final = re.compile(rf"\s*([^,:\[]*(?:{_STEP})*)\s*((?::[^,:]*)*)(?:,|$)")
 
 
 class OrderPart(NamedTuple):
-    """One key as it is written: a name, and its direction."""
+    """One unresolved sort key: a name, a direction and the position of nulls."""
 
     name: str
     descending: bool
@@ -34,7 +34,7 @@ class OrderPart(NamedTuple):
 
 
 def order_parts(text: str) -> Sequence[OrderPart]:
-    """The keys of `name[:asc|desc[:nulls_first|nulls_last]],…`. NULL counts as the largest value unless it is said."""
+    """Parse `name[:asc|desc[:nulls_first|nulls_last]],…`. By default NULL sorts as the largest value."""
     parts = []
     place = 0
     while place < len(text):
@@ -61,7 +61,7 @@ def _part(name: str, words: Sequence[str]) -> OrderPart:
 
 
 def order_key(entry: CollectionEntry, part: OrderPart, unsortable: str) -> OrderKey:
-    """The key in the collection's fields; `unsortable` is what is said of a type without an order."""
+    """Resolve a sort key against the schema. `unsortable` is the error text for a type that has no order."""
     field = entry.fields.get(part.name)
     if field is not None:
         if field.data_type not in ORDERED_TYPES:

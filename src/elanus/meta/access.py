@@ -1,7 +1,7 @@
-"""The policy of access control as the meta store has it: one record, from the first change on.
+"""Storage of the RBAC policy: a single meta store record, created by the first change.
 
-It is compressed, as there may be a grant for each collection and they are much alike: a store that takes 1 MiB holds
-some hundred thousand.
+The record is compressed, because there may be a grant for every collection and grants are very similar. The 1 MiB value
+limit holds a few hundred thousand.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from elanus.meta.store import MetaStore, Transaction
 
 
 class KnownPolicy(NamedTuple):
-    """The policy, and the record that it was read from."""
+    """The RBAC policy and the record that it was read from."""
 
     policy: Policy
     stored: Stored[AccessRecord] | None
 
     def changed(self, new: Policy) -> Transaction:
-        """What stores `new`, if nobody else was quicker; nothing to do where it is the same."""
+        """Return the compare-and-set transaction that stores `new`; it is empty if nothing changes."""
         if new == self.policy:
             return Transaction()
         numbered = msgspec.structs.replace(new, version=self.policy.version + 1)
@@ -34,7 +34,7 @@ class KnownPolicy(NamedTuple):
 
 
 async def fetch_policy(store: MetaStore) -> KnownPolicy:
-    """What is there now; linearizable."""
+    """Read the current policy. Linearizable."""
     stored = await fetch(store, AccessRecord, ACCESS)
     return KnownPolicy(FIRST_POLICY if stored is None else unpacked(stored.record.packed), stored)
 
@@ -45,7 +45,7 @@ def _packed(policy: Policy) -> bytes:
 
 @lru_cache(maxsize=2)
 def unpacked(data: bytes) -> Policy:
-    """What a record holds; kept for the next one who asks. CorruptedError."""
+    """Decode a stored policy and cache the result. Raises CorruptedError if it is malformed."""
     try:
         return msgspec.msgpack.decode(zlib.decompress(data), type=Policy)
     except (zlib.error, msgspec.MsgspecError) as error:

@@ -1,8 +1,10 @@
-"""A moment: what a store held at one timestamp. A backup is a moment and the files that it names. Where it is kept, it
-is the object `backup/<time>-<token>.moment`, and its files stand beside that under the names that the store gave them.
+"""The backup manifest (`Moment`): the content of a store at one timestamp, the backup point.
 
-Manifests only ever say more, so those of a moment may hold newer rows and deletes. What counts of them is what a read
-at the moment's timestamp would see; `segment.adoption` leaves out the rest when a collection is made of them.
+A backup consists of this manifest and the files that it lists. The manifest is the object
+`backup/<time>-<token>.moment`, and the files are stored next to it under their original keys.
+
+Shard manifests only move forward, so those in a backup may include newer rows and deletes. Only what a read at the
+backup point would see counts; `segment.restore` hides the rest when a collection is restored.
 """
 
 from __future__ import annotations
@@ -25,8 +27,7 @@ _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 
 class CollectionMoment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A collection with the manifests of its shards, in the order of its vchannels. `load`: how it was served, if it
-    was."""
+    """A collection and its shard manifests, in vchannel order. `load` is its load configuration, if it was loaded."""
 
     database: str
     collection: Collection
@@ -36,12 +37,12 @@ class CollectionMoment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
     @property
     def row_count(self) -> int:
-        """Rows of its segments, deletes not subtracted."""
+        """Total rows of its segments, including deleted rows."""
         return sum(entry.row_count for manifest in self.manifests for entry in manifest.segments)
 
 
 class Moment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """See the module's head. `access`: users, roles and grants; None where nothing was ever said about them."""
+    """A backup manifest. `access` holds users, roles and grants; it is None if they were never changed."""
 
     cluster_id: str = ""
     timestamp: int
@@ -51,41 +52,45 @@ class Moment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def files(self) -> dict[str, FileRef]:
-        """All files it names, by their keys."""
+        """All files of the backup, by key."""
         manifests = [manifest for one in self.collections for manifest in one.manifests]
         return {file.key: file for manifest in manifests for file in manifest.files}
 
 
 def backup_name(moment: Moment, token: str) -> str:
-    """A name that sorts by time, which says what is the newest: commands make several within a second. `token` is
-    drawn for it."""
+    """Return a backup name that sorts by time, with a random `token` as its suffix.
+
+    The name includes milliseconds, because it identifies the newest backup and several may be made within a second.
+    """
     seconds, milliseconds = divmod(physical_ms(moment.timestamp), 1000)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y%m%dT%H%M%S}.{milliseconds:03d}Z-{token[:8]}"
 
 
 def backup_key(name: str) -> str:
-    """The object that describes a backup."""
+    """Return the object key of a backup's manifest."""
     return f"{BACKUPS_PREFIX}{name}{BACKUP_ENDING}"
 
 
 def parse_backup_key(key: str) -> str:
-    """The name of the backup that an object describes."""
+    """Return the backup name from the object key of its manifest."""
     return key.removeprefix(BACKUPS_PREFIX).removesuffix(BACKUP_ENDING)
 
 
 def encode_moment(moment: Moment) -> bytes:
-    """The content of a moment's file: in MessagePack, the format's version, what it is, and the moment."""
+    """Encode a backup manifest as the MessagePack array [format version, kind, manifest]."""
     return msgspec.msgpack.encode((FORMAT_VERSION, _KIND, moment))
 
 
 def decode_moment(data: bytes | memoryview, where: str) -> Moment:
-    """The inverse. CorruptedError or NewerFormatError, which name `where`."""
+    """Decode a backup manifest. Raises CorruptedError or NewerFormatError, with `where` in the message."""
     try:
         version, kind, fields = _ENVELOPE.decode(data)
         if kind != _KIND:
-            raise CorruptedError(f"{where}: holds no moment")
+            raise CorruptedError(f"{where}: not a backup manifest")
         if version > FORMAT_VERSION:
-            raise NewerFormatError(f"{where}: format {version}; this Elanus knows {FORMAT_VERSION}")
+            raise NewerFormatError(
+                f"{where}: format {version} is too new; this Elanus reads up to format {FORMAT_VERSION}"
+            )
         return msgspec.msgpack.decode(fields, type=Moment)
     except msgspec.MsgspecError as error:
         raise CorruptedError(f"{where}: {error}") from error

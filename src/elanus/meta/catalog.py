@@ -1,9 +1,9 @@
-"""Catalog transactions as values, and the few calls that read and run them.
+"""Catalog transactions as values, and the functions that read records and run transactions.
 
-A builder says in one place what a change needs (compares) and does (operations); nothing here knows why. Every change
-of a coordinator is guarded by `elected`, every change of an owner by `owns`, so that a deposed one changes nothing. A
-guard that no longer holds means that somebody newer acts: FencedError, for good. Any other compare that fails means
-that the records were changed since they were read: ConflictError, read them again.
+Each builder defines the preconditions (compares) and operations of one kind of change. A coordinator guards every
+change with `elected` and a pchannel owner with `owns`, so a former leader or owner cannot change anything. A failed
+guard means that a successor has taken over, and raises FencedError, which is permanent. Any other failed compare means
+that the records changed since they were read, and raises ConflictError: read them again.
 """
 
 from __future__ import annotations
@@ -54,12 +54,11 @@ from elanus.objects.store import ObjectStore
 R = TypeVar("R", bound=CatalogRecord)
 
 REMOVALS_MAX: Final = 64
-"""Records removed in one transaction; leaves room for guards and other operations."""
+"""Records removed per transaction. Leaves capacity for guards and other operations."""
 
 
 class ConflictError(ElanusError):
-    """The records that a change was decided from have changed meanwhile. Nothing was done: read them again, and decide
-    again."""
+    """A concurrent change modified the records that a transaction depends on. Nothing was written; reread and retry."""
 
     code = 5
     action = Action.RETRY
@@ -76,30 +75,30 @@ class Stored(Generic[R]):
 
 # --- reading --------------------------------------------------------------------------------------------------------
 def stored(kind: type[R], item: Item) -> Stored[R]:
-    """The record in an item. CorruptedError, NewerFormatError."""
+    """Decode the record in an item. Raises CorruptedError or NewerFormatError."""
     return Stored(decode(kind, item.value, f"meta key {item.key}"), item.create_revision, item.mod_revision)
 
 
 async def fetch(store: MetaStore, kind: type[R], key: str) -> Stored[R] | None:
-    """The record under a key; linearizable."""
+    """Read the record under a key. Linearizable."""
     item = await store.get(key)
     return None if item is None else stored(kind, item)
 
 
 async def fetch_all(store: MetaStore, kind: type[R], prefix: str) -> list[Stored[R]]:
-    """All records under a prefix, in key order, as they were at one revision; linearizable."""
+    """Read all records under a prefix at one revision, in key order. Linearizable."""
     return [stored(kind, item) for item in await store.range(prefix)]
 
 
 class ChannelRecords(NamedTuple):
-    """Both halves of a pchannel's record, read at one revision."""
+    """Both records of a pchannel, read at one revision."""
 
     owner: Stored[Pchannel]
     replay_from: Stored[ReplayFrom]
 
 
 async def fetch_channel(store: MetaStore, name: str) -> ChannelRecords | None:
-    """The pchannel's record; None before its first assignment. Linearizable."""
+    """Read a pchannel's records, or return None before its first assignment. Linearizable."""
     items = {item.key: item for item in await store.range(pchannel_prefix(name))}
     if owner_key(name) not in items:
         return None
@@ -108,45 +107,44 @@ async def fetch_channel(store: MetaStore, name: str) -> ChannelRecords | None:
 
 # --- guards ---------------------------------------------------------------------------------------------------------
 def elected(term: int) -> Compare:
-    """The coordinator of that term (the create revision of its election key) is still the active one."""
+    """Return the guard that the coordinator of `term` (its election key's create revision) is still the leader."""
     return created_at(ELECTION, term)
 
 
 def owns(owner: Stored[Pchannel]) -> Compare:
-    """The pchannel still belongs to the owner and term of this record."""
+    """Return the guard that the pchannel still has the owner and term of this record."""
     return unchanged(owner.record.key, owner.mod_revision)
 
 
 # --- one record -----------------------------------------------------------------------------------------------------
 def create(record: CatalogRecord, lease: int = NO_LEASE) -> Transaction:
-    """Store a record whose key is free."""
+    """Build a transaction that stores a record if its key does not exist."""
     return Transaction((absent(record.key),), (Put(record.key, encode(record), lease),))
 
 
 def replace(old: Stored[R], new: R) -> Transaction:
-    """Store `new` in place of `old`, if it has not changed since it was read."""
+    """Build a transaction that replaces `old` with `new` if `old` is unchanged since it was read."""
     check(old.record.key == new.key, f"{new.key} cannot replace {old.record.key}")
     return Transaction((unchanged(new.key, old.mod_revision),), (Put(new.key, encode(new)),))
 
 
 def create_or_replace(old: Stored[R] | None, new: R) -> Transaction:
-    """`create` or `replace`."""
     return create(new) if old is None else replace(old, new)
 
 
 def remove(old: Stored[R]) -> Transaction:
-    """Delete a record, if it has not changed since it was read."""
+    """Build a transaction that deletes a record if it is unchanged since it was read."""
     return Transaction((unchanged(old.record.key, old.mod_revision),), (Delete(old.record.key),))
 
 
 def remove_all(records: Sequence[Stored[R]]) -> list[Transaction]:
-    """Delete any number of records, in as many transactions as that takes."""
+    """Build as many transactions as are needed to delete all these records."""
     parts = [records[start : start + REMOVALS_MAX] for start in range(0, len(records), REMOVALS_MAX)]
     return [combine(remove(record) for record in part) for part in parts]
 
 
 def combine(transactions: Iterable[Transaction]) -> Transaction:
-    """All of them at once."""
+    """Merge transactions into one atomic transaction."""
     compares: list[Compare] = []
     operations: list[Operation] = []
     for transaction in transactions:
@@ -159,10 +157,10 @@ def combine(transactions: Iterable[Transaction]) -> Transaction:
 def create_collection(
     collection: Collection, pointers: Sequence[ShardPointer], intent: Stored[Intent] | None
 ) -> Transaction:
-    """The collection, its first schema version and its shards' first manifests, with the end of the intent."""
+    """Build a transaction that stores a collection, its first schema and its shard pointers, and ends the intent."""
     check(
         tuple(pointer.vchannel for pointer in pointers) == collection.vchannels,
-        f"collection {collection.collection_id}: a pointer for each shard",
+        f"collection {collection.collection_id}: expected one pointer per shard",
     )
     version = SchemaVersion(collection_id=collection.collection_id, schema=collection.schema)
     parts = [create(collection), create(version), *(create(pointer) for pointer in pointers)]
@@ -170,19 +168,19 @@ def create_collection(
 
 
 def alter_schema(old: Stored[Collection], new: Collection, intent: Stored[Intent] | None) -> Transaction:
-    """The collection with a new schema version, with the end of the intent."""
+    """Build a transaction that stores a new schema version of a collection and ends the intent."""
     check(new.schema.version > old.record.schema.version, f"{new.name}: schema version {new.schema.version} is not new")
     parts = [replace(old, new), create(SchemaVersion(collection_id=new.collection_id, schema=new.schema))]
     return combine(parts if intent is None else [*parts, remove(intent)])
 
 
 def tombstone(pointers: Iterable[Stored[ShardPointer]]) -> Transaction:
-    """Let these shards take no more commits."""
+    """Build a transaction that marks these shards as dropped, so that they reject further commits."""
     return combine(replace(old, msgspec.structs.replace(old.record, dropped=True)) for old in pointers)
 
 
 def assign(channel: ChannelRecords | None, name: str, owner: int) -> tuple[Transaction, int]:
-    """Give the pchannel to a node under the next term, which is returned. Commit this before telling any node."""
+    """Return a transaction that assigns the pchannel to a node, and the new term. Commit it before notifying nodes."""
     if channel is None:
         first = Pchannel(name=name, term=1, owner=owner)
         return create(first) + create(ReplayFrom(name=name, position=ORIGIN)), 1
@@ -191,8 +189,11 @@ def assign(channel: ChannelRecords | None, name: str, owner: int) -> tuple[Trans
 
 
 def advance_replay(channel: ChannelRecords, position: Position, timestamp: int) -> Transaction:
-    """Move the start of replay, under the term that was read. The caller has seen to it that committed manifests cover
-    every record below, and that none of them has a higher timestamp."""
+    """Build a transaction that advances the replay start, guarded by the term that was read.
+
+    The caller must ensure that committed manifests cover every record below `position`, and that none of those records
+    is later than `timestamp`.
+    """
     old = channel.replay_from
     check(position >= old.record.position, f"{old.record.name}: replay cannot go back to {position}")
     moved = replace(old, ReplayFrom(name=old.record.name, position=position, timestamp=timestamp))
@@ -201,24 +202,28 @@ def advance_replay(channel: ChannelRecords, position: Position, timestamp: int) 
 
 # --- running --------------------------------------------------------------------------------------------------------
 async def run(store: MetaStore, transaction: Transaction, guards: Sequence[Compare] = ()) -> int:
-    """Do it, under the guards; returns its revision. FencedError, ConflictError; OutcomeUnknownError."""
+    """Run a transaction under the guards and return its revision.
+
+    Raises FencedError if a guard fails, ConflictError if another compare fails, and OutcomeUnknownError if it may or
+    may not have committed.
+    """
     result = await store.transact((*guards, *transaction.compares), transaction.operations)
     if not result.succeeded:
         await check_guards(store, guards)
-        raise ConflictError(f"changed meanwhile: {', '.join(compare.key for compare in transaction.compares)}")
+        raise ConflictError(f"changed concurrently: {', '.join(compare.key for compare in transaction.compares)}")
     return result.revision
 
 
 async def check_guards(store: MetaStore, guards: Iterable[Compare]) -> None:
-    """FencedError unless all guards hold now; linearizable."""
+    """Raise FencedError unless all guards hold. Linearizable."""
     for guard in guards:
         if not guard.holds(await store.get(guard.key)):
-            raise FencedError(f"{guard.key} has changed hands")
+            raise FencedError(f"{guard.key} has a new owner")
 
 
-# --- snapshots ------------------------------------------------------------------------------------------------------
+# --- catalog checkpoints --------------------------------------------------------------------------------------------
 async def write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore, intent_id: int) -> FileRef:
-    """Write the whole catalog as an object, from which the meta store can be rebuilt."""
+    """Write a catalog checkpoint: an object with the whole catalog, from which the meta store can be rebuilt."""
     taken = await meta.snapshot("")
     values = tuple((item.key, item.value) for item in taken.items if item.lease == NO_LEASE)
     key = paths.catalog_snapshot(intent_id, runtime.random.token())
@@ -226,5 +231,5 @@ async def write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore
 
 
 async def read_snapshot(runtime: Runtime, objects: ObjectStore, ref: FileRef) -> CatalogSnapshot:
-    """CorruptedError, ObjectNotFoundError, NewerFormatError."""
+    """Read a catalog checkpoint. Raises CorruptedError, ObjectNotFoundError or NewerFormatError."""
     return decode(CatalogSnapshot, await read_verified(runtime, objects, ref), ref.key)

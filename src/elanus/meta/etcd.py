@@ -1,29 +1,29 @@
-"""The MetaStore of a cluster: etcd, through its public gRPC interface.
+"""The MetaStore of a cluster: etcd, accessed through its public gRPC API.
 
-Keys stand below `<prefix>/meta/`. etcd's revision counts all its users' transactions, so that on a shared etcd it grows
-between ours too; nobody counts on the steps being ours alone.
+Keys are stored under `<prefix>/meta/`. etcd's revision counts the transactions of all its clients, so on a shared etcd
+it also grows between ours. No code may assume consecutive revisions.
 
-Unknown outcomes. A reply to a transaction can be lost, and a request can be executed late. So each transaction that
-puts something also puts a *receipt*: a key below `<prefix>/receipt/` of this client, with a number that names the call,
-under a compare of the receipt's last revision. Sending the same request again is then harmless: it is executed at most
-once, and the branch of failed compares returns the receipt, which says whether an earlier attempt was the one. Before a
-call is answered "compares failed" after an earlier attempt got no reply, the receipt is moved, lest that attempt be
-executed afterwards. Several transactions in flight have a receipt each (`_Receipt`, kept in a pool); a caller that is
-cancelled leaves its receipt behind with an old revision, which its next user meets and corrects. Receipts hang on a
-lease of their own, the session, and vanish with the client.
+Unknown outcomes. A reply can be lost, and a request can be executed late. So every transaction with a put also writes a
+*receipt*: a key of this client under `<prefix>/receipt/` that holds the call's number, guarded by a compare of the
+receipt's last revision. This makes the request idempotent. It executes at most once, and its failure branch returns the
+receipt, which shows whether an earlier attempt succeeded. If an earlier attempt got no reply, the receipt is advanced
+before the call reports failed compares, so that the attempt cannot execute later. Each transaction in flight has its
+own receipt (`_Receipt`, pooled). A cancelled caller returns its receipt with a stale revision, which the next user
+detects and corrects. Receipts are attached to their own lease, the session, and disappear with the client.
 
-A refusal proves something of its own attempt alone, and "no space" not even that (`etcd_errors`). So after either, the
-receipt is read back: only when no attempt was executed nor can be is the caller told that nothing was done.
+An error from etcd only proves something about its own attempt, and "no space" not even that (`etcd_errors`). In those
+cases the receipt is read back. The caller is told that nothing was written only if no attempt has executed or still
+can.
 
-A transaction of deletes alone has no receipt, because it must not count a revision when it changes nothing; its unknown
-outcome is told as such.
+A transaction that only deletes has no receipt, because it must not advance the revision if it changes nothing. Its
+unknown outcome is reported as such.
 
-A transaction without operations confirms something, so that the majority has to answer it. etcd answers an empty one
-from what the asked member holds, even when that member is cut off; one that reads a key, without the flag
-`serializable`, it answers as the majority would.
+A transaction without operations is a linearizable check, so a quorum must answer it. etcd answers an empty transaction
+from the local member, even one that is partitioned. So we add a read without the `serializable` flag, which needs the
+quorum.
 
-A watch that loses its stream opens another one from the last revision it told: from the one after it, etcd before
-3.4.36 and 3.5.18 can leave out a deletion where its history was compacted up to there.
+A watch that loses its stream resumes from the last revision it delivered, not from the next one. Otherwise etcd before
+3.4.36 and 3.5.18 can skip a deletion if its history was compacted up to that revision.
 """
 
 from __future__ import annotations
@@ -85,14 +85,17 @@ CLOSE_WITHIN_S: Final = 1.0
 PAGE_ITEMS: Final = 256
 IN_FLIGHT_MAX: Final = 1024
 WATCH_REFUSALS_MAX: Final = 5
-"""In a row, each after the user has authenticated again: then it may not watch."""
+"""Consecutive watch rejections, each after reauthenticating, before we conclude that the user lacks permission."""
 SESSION_TTL_S: Final = 600
 _LEASES_HELD_MAX: Final = 4096
 _FENCED: Final = b"fenced "
 
 
 async def open_etcd(runtime: Runtime, options: Options) -> EtcdMetaStore:
-    """Connect and make sure that the store answers. UnavailableError; StorageError: etcd refuses this user."""
+    """Connect to etcd and check that it responds.
+
+    Raises UnavailableError if it does not, and StorageError if it rejects the user.
+    """
     store = EtcdMetaStore(runtime, options)
     try:
         await store.get("cluster")
@@ -104,21 +107,21 @@ async def open_etcd(runtime: Runtime, options: Options) -> EtcdMetaStore:
 
 @dataclass
 class _Receipt:
-    """A key that one transaction at a time moves."""
+    """An idempotency key, used by one transaction at a time."""
 
     key: str
     lease: int
     revision: int = 0
-    """When it was last moved, as far as its users know."""
+    """The key's last known mod revision."""
 
 
 def unknown(reason: object) -> OutcomeUnknownError:
-    """For a transaction with puts."""
+    """Return the error for a transaction with puts whose outcome is unknown."""
     return OutcomeUnknownError(f"the meta transaction may or may not be stored: {reason}")
 
 
 def _told_by(receipt: Item | None, name: bytes, revision: int) -> TransactionResult | None:
-    """The outcome of the call, if its receipt was moved by one of its attempts."""
+    """Return the outcome of the call if one of its attempts wrote the receipt, else None."""
     if receipt is not None and receipt.value == name:
         return TransactionResult(True, receipt.mod_revision)
     if receipt is not None and receipt.value == _FENCED + name:
@@ -127,10 +130,10 @@ def _told_by(receipt: Item | None, name: bytes, revision: int) -> TransactionRes
 
 
 class EtcdMetaStore:
-    """See the module's head. Made by `open_etcd`."""
+    """A MetaStore on etcd. Create it with `open_etcd`."""
 
     def __init__(self, runtime: Runtime, options: Options, dial: Dial | None = None) -> None:
-        """`dial` makes the channels; the simulator has its own."""
+        """Create the store. `dial` opens gRPC channels; the simulator passes its own."""
         self._runtime = runtime
         self._client = Client(runtime, options, dial)
         root = f"{options.prefix.strip('/')}/".encode() if options.prefix.strip("/") else b""
@@ -148,16 +151,14 @@ class EtcdMetaStore:
 
     # --- reads ------------------------------------------------------------------------------------------------------
     async def get(self, key: str) -> Item | None:
-        """See MetaStore."""
         reply = await self._client.read(RANGE, range_request(self._space.full(key)), READ_WITHIN_S)
         return next(iter(decode_range(self._space, reply).items), None)
 
     async def range(self, prefix: str) -> list[Item]:
-        """See MetaStore."""
         return list((await self.snapshot(prefix)).items)
 
     async def snapshot(self, prefix: str) -> Snapshot:
-        """See MetaStore. Read in pages, all at the first one's revision."""
+        """Read a prefix in pages, all at the revision of the first page."""
         while True:
             try:
                 return await self._pages(prefix)
@@ -178,7 +179,7 @@ class EtcdMetaStore:
 
     # --- transactions -----------------------------------------------------------------------------------------------
     async def transact(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
-        """See MetaStore. OverloadedError when too many are in flight."""
+        """Run a transaction. Raises OverloadedError if too many are in flight."""
         validate(compares, operations)
         self._client.check_open()
         if self._in_flight >= IN_FLIGHT_MAX:
@@ -194,14 +195,14 @@ class EtcdMetaStore:
             self._in_flight -= 1
 
     async def _confirm(self, compares: list[bytes]) -> TransactionResult:
-        """Whether the compares hold, by the majority's word."""
+        """Evaluate the compares with a quorum read."""
         read = [chunk(1, range_request(self._space.root))]
         reply = await self._client.read(TXN, transaction(compares, read, read), READ_WITHIN_S)
         decoded = decode_transaction(self._space, reply)
         return TransactionResult(decoded.succeeded, decoded.revision)
 
     async def _delete(self, compares: list[bytes], operations: list[bytes]) -> TransactionResult:
-        """Deletes alone."""
+        """Run a transaction that only deletes, without a receipt."""
         deadline_s = self._runtime.clock.monotonic_s() + TRANSACT_WITHIN_S
         try:
             reply = await self._client.attempt(TXN, transaction(compares, operations), deadline_s)
@@ -211,7 +212,7 @@ class EtcdMetaStore:
         return TransactionResult(decoded.succeeded, decoded.revision)
 
     async def _transact_once(self, compares: list[bytes], operations: list[bytes]) -> TransactionResult:
-        """With a receipt. Refused because the session has ended: nothing was done, so begin again under a new one."""
+        """Run a transaction with a receipt. If the session has expired, nothing was written: retry with a new one."""
         while True:
             session = await self._live_session()
             receipt = self._take_receipt(session)
@@ -226,7 +227,7 @@ class EtcdMetaStore:
                     self._receipts.append(receipt)
 
     async def _settle(self, receipt: _Receipt, compares: list[bytes], operations: list[bytes]) -> TransactionResult:
-        """Send until there is an answer. OutcomeUnknownError when time is up."""
+        """Resend the transaction until etcd replies. Raises OutcomeUnknownError at the deadline."""
         self._call_count += 1
         name = b"%d" % self._call_count
         deadline_s = self._runtime.clock.monotonic_s() + TRANSACT_WITHIN_S
@@ -258,8 +259,10 @@ class EtcdMetaStore:
     async def _read_back(
         self, receipt: _Receipt, name: bytes, refusal: ElanusError, *, silent: bool
     ) -> TransactionResult:
-        """What became of a call whose refusal does not tell. Raises the refusal when nothing was done, and
-        OutcomeUnknownError while an attempt without a reply may still be executed."""
+        """Read the receipt to learn the outcome of a call whose error is inconclusive.
+
+        Raises `refusal` if nothing was written, and OutcomeUnknownError if an unanswered attempt may still execute.
+        """
         try:
             request = range_request(self._receipt_space.full(receipt.key))
             page = decode_range(self._receipt_space, await self._client.read(RANGE, request, READ_WITHIN_S))
@@ -281,7 +284,7 @@ class EtcdMetaStore:
     def _with_receipt(
         self, receipt: _Receipt, name: bytes, call: tuple[list[bytes], list[bytes]], *, fence: bool
     ) -> bytes:
-        """The call's transaction, guarded and signed by the receipt, which is read if not all compares hold."""
+        """Encode the transaction so that it compares and writes the receipt, and reads it if a compare fails."""
         compares, operations = call
         space = self._receipt_space
         guard = space.compare(unchanged(receipt.key, receipt.revision))
@@ -295,8 +298,10 @@ class EtcdMetaStore:
     def _judge(
         self, receipt: _Receipt, name: bytes, answer: TransactionReply, *, silent: bool
     ) -> TransactionResult | None:
-        """What the answer says of the call. None: the receipt was not where we thought, no attempt of this call has
-        been executed nor will be, so begin again."""
+        """Return the outcome that the reply implies, or None if the call must be retried.
+
+        None means that our receipt revision was stale, so that no attempt of this call has executed or ever will.
+        """
         if answer.succeeded:
             receipt.revision = answer.revision
             return TransactionResult(True, answer.revision)
@@ -346,7 +351,7 @@ class EtcdMetaStore:
 
     # --- watch ------------------------------------------------------------------------------------------------------
     async def watch(self, prefix: str, after_revision: int) -> AsyncIterator[WatchBatch]:
-        """See MetaStore. StorageError when etcd refuses this user."""
+        """Watch a prefix, reconnecting as needed. Raises StorageError if etcd rejects the user."""
         seen, refused_count = after_revision, 0
         pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         while True:
@@ -361,7 +366,7 @@ class EtcdMetaStore:
                 while True:
                     reply = decode_watch(self._space, await stream.next())
                     if reply.compacted_below:
-                        raise CompactedError(f"changes after revision {seen} are gone in etcd")
+                        raise CompactedError(f"etcd has compacted changes after revision {seen}")
                     if reply.ended:
                         refused_count += reply.created
                         if refused_count > WATCH_REFUSALS_MAX:
@@ -383,7 +388,7 @@ class EtcdMetaStore:
 
     # --- leases -----------------------------------------------------------------------------------------------------
     async def grant(self, ttl_s: float) -> int:
-        """See MetaStore. etcd rounds up to whole seconds, and to its shortest lease (2 s as it is configured)."""
+        """Grant a lease. etcd rounds the TTL up to whole seconds and to its minimum (2 s by default)."""
         if len(self._leases) >= _LEASES_HELD_MAX:
             raise OverloadedError(f"{_LEASES_HELD_MAX} leases are held")
         lease = await self._grant(math.ceil(ttl_s))
@@ -395,14 +400,14 @@ class EtcdMetaStore:
         return decode_lease(reply)[0]
 
     async def keep_alive(self, lease: int) -> None:
-        """See MetaStore. UnavailableError when etcd does not answer."""
+        """Renew a lease. Raises UnavailableError if etcd does not respond."""
         reply = await self._client.exchange(LEASE_KEEP_ALIVE, integer(1, lease), READ_WITHIN_S)
         if decode_lease(reply)[1] <= 0:
             self._leases.discard(lease)
             raise LeaseGoneError(f"meta lease {lease} has ended")
 
     async def revoke(self, lease: int) -> None:
-        """See MetaStore. UnavailableError when etcd does not answer or is too busy: the lease ends by itself."""
+        """Revoke a lease. Raises UnavailableError if etcd is unreachable or busy; the lease then expires."""
         await self._revoke(lease, READ_WITHIN_S)
 
     async def _revoke(self, lease: int, within_s: float) -> None:
@@ -414,9 +419,9 @@ class EtcdMetaStore:
         except OverloadedError as error:
             raise UnavailableError(error.message) from None
 
-    # --- life -------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------
     async def close(self) -> None:
-        """See MetaStore. When etcd does not answer, the leases end by themselves."""
+        """Revoke all leases and disconnect. If etcd does not respond, the leases expire on their own."""
         if self._client.closed:
             return
         await self._session_loop.stop()

@@ -1,8 +1,8 @@
-"""Calls to an etcd cluster: endpoints in turn, TLS, user and password, deadlines, and what each failure proves.
+"""The etcd client: endpoint failover, TLS, authentication, deadlines, and classification of failures.
 
-Three outcomes matter to a caller that changes something. A reply; a refusal by etcd, which proves that nothing was
-done (a typed error, with one exception: see `Client.attempt`); or silence after the request may have left (`Silence`),
-which proves nothing. `etcd_errors` has the proofs.
+A write has three possible outcomes. It gets a reply; or etcd rejects it, which proves that nothing was written (a typed
+error; see `Client.attempt` for the one exception); or there is no reply although the request may have been sent
+(`Silence`), which proves nothing. `etcd_errors` classifies each error.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, meaning_of
 from elanus.meta.etcd_wire import AUTHENTICATE, authenticate_request, decode_token
 
 ATTEMPT_TIMEOUT_S: Final = 2.0
-"""Longest wait for one reply; a member that is stopped is given up after it, and the next one asked."""
+"""Timeout for one reply. After it, the client fails over to the next member."""
 BACKOFF_S: Final = 0.05
 BACKOFF_MAX_S: Final = 1.0
 _REPLY_BYTES_MAX: Final = 512 * MIB
 _OPTIONS: Final = (
     ("grpc.max_receive_message_length", _REPLY_BYTES_MAX),
     ("grpc.max_send_message_length", 4 * MIB),
-    # A member that vanished without a word is noticed within 15 s; etcd allows a ping every 5 s.
+    # Keepalive detects a dead member within 15 s. etcd allows one ping every 5 s.
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
@@ -39,18 +39,17 @@ _OPTIONS: Final = (
     ("grpc.max_reconnect_backoff_ms", 1_000),
 )
 _DIRECT: Final = (("grpc.enable_http_proxy", 0),)
-"""No proxy that the environment names: none can reach this machine's own loopback interface."""
+"""Ignore HTTP proxies from the environment: they cannot reach this machine's loopback interface."""
 _WITH_LEADER: Final = ("hasleader", "true")
-"""Lets a member that knows of no leader say so at once, and end its streams then."""
+"""Makes a member without a leader fail requests at once and end its streams."""
 
 
 class Silence(Exception):
-    """No reply, after the request may have left: it was done, will be done, or never will be."""
+    """No reply to a request that may have been sent. It may have executed, may still execute, or may never."""
 
 
 class NotTaken(Silence):
-    """The one silence that proves something: nothing was done, and the request may be sent again. `error` is for the
-    caller whose time is up."""
+    """A retryable failure: the request was certainly not executed. `error` is raised at the caller's deadline."""
 
     def __init__(self, error: ElanusError) -> None:
         super().__init__(error.message)
@@ -58,7 +57,7 @@ class NotTaken(Silence):
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """How to reach an etcd cluster. Certificates are PEM bytes."""
+    """Connection options for an etcd cluster. Certificates are PEM bytes."""
 
     endpoints: tuple[str, ...]
     prefix: str
@@ -71,11 +70,11 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Dial = Callable[[Options, str], grpc.aio.Channel]
-"""Makes the channel to an endpoint."""
+"""Opens a gRPC channel to an endpoint."""
 
 
 def dial_grpc(settings: Options, endpoint: str) -> grpc.aio.Channel:
-    """Over the network."""
+    """Open a real gRPC channel, with TLS if it is configured."""
     options = (*_OPTIONS, *_DIRECT) if is_loopback(endpoint.rpartition(":")[0]) else _OPTIONS
     if not settings.tls:
         return grpc.aio.insecure_channel(endpoint, options=options)
@@ -84,7 +83,7 @@ def dial_grpc(settings: Options, endpoint: str) -> grpc.aio.Channel:
 
 
 class Client:
-    """One channel per endpoint, opened on first need; the current one is kept as long as it answers."""
+    """An etcd client with one lazily opened channel per endpoint. It uses one endpoint until that fails."""
 
     def __init__(self, runtime: Runtime, options: Options, dial: Dial | None = None) -> None:
         self._runtime = runtime
@@ -93,11 +92,11 @@ class Client:
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._current = 0
         self._token: str | None = None
-        """Of the user. None: to be fetched; empty: etcd has authentication switched off."""
+        """The auth token. None if it must be fetched; empty if etcd has authentication disabled."""
         self._authenticating = asyncio.Lock()
         self._closed = False
         self._streams: set[Stream] | None = set()
-        """Those that are open; None once no more may be."""
+        """The open streams; None once no new stream may be opened."""
 
     @property
     def closed(self) -> bool:
@@ -105,7 +104,7 @@ class Client:
         return self._closed
 
     async def close(self) -> None:
-        """Cancel what is under way and hang up. Idempotent."""
+        """Cancel calls in flight and close all channels. Idempotent."""
         self.end_streams()
         self._closed = True
         channels, self._channels = self._channels, {}
@@ -113,19 +112,19 @@ class Client:
             await channel.close()
 
     def end_streams(self) -> None:
-        """Let every reader of a stream meet UnavailableError, and open no more."""
+        """Fail all stream readers with UnavailableError and reject new streams."""
         streams, self._streams = self._streams, None
         for stream in streams or ():
             stream.cancel()
 
     def check_open(self) -> None:
-        """UnavailableError once closed."""
+        """Raise UnavailableError if the client is closed."""
         if self._closed:
             raise UnavailableError("the meta store is closed")
 
     # --- unary ------------------------------------------------------------------------------------------------------
     async def read(self, path: str, request: bytes, within_s: float) -> bytes:
-        """The reply to a call that may be repeated. UnavailableError after `within_s`; etcd's refusals."""
+        """Make an idempotent call with retries. Raises UnavailableError after `within_s`, or etcd's own error."""
         return await self._repeat(lambda deadline_s: self.attempt(path, request, deadline_s), within_s)
 
     async def _repeat(self, attempt: Callable[[float], Awaitable[bytes]], within_s: float) -> bytes:
@@ -140,10 +139,11 @@ class Client:
                 await self._runtime.clock.sleep(pauses.next_s())
 
     async def attempt(self, path: str, request: bytes, deadline_s: float) -> bytes:
-        """Let one member execute it, the first that takes it.
+        """Send the request to the first member that accepts it, and return the reply.
 
-        Silence. DiskFullError: it was executed or never will be, and a read tells which. Any other error: nothing was
-        done; UnavailableError and OverloadedError when no member has taken it in time.
+        Raises Silence if there is no reply. After DiskFullError the request has executed or never will, and a read
+        shows which. Any other error means that nothing was written; UnavailableError and OverloadedError mean that no
+        member accepted the request before the deadline.
         """
         pauses = Backoff(self._runtime.random, BACKOFF_S, BACKOFF_MAX_S)
         while True:
@@ -171,7 +171,7 @@ class Client:
 
     # --- streams ----------------------------------------------------------------------------------------------------
     async def exchange(self, path: str, request: bytes, within_s: float) -> bytes:
-        """As `read`, for a call that etcd offers as a stream alone."""
+        """Like `read`, for a call that etcd offers only as a stream."""
 
         async def attempt(deadline_s: float) -> bytes:
             stream = await self.stream(path, request, deadline_s - self._runtime.clock.monotonic_s())
@@ -186,7 +186,7 @@ class Client:
         return await self._repeat(attempt, within_s)
 
     async def stream(self, path: str, request: bytes, within_s: float) -> Stream:
-        """A two-way stream with its first request sent. UnavailableError, Silence."""
+        """Open a bidirectional stream and send its first request. Raises UnavailableError or Silence."""
         channel = await self._connected(self._runtime.clock.monotonic_s() + within_s)
         way = await self._way(channel)
         try:
@@ -202,12 +202,15 @@ class Client:
         return stream
 
     def forget(self, stream: Stream) -> None:
-        """The stream was cancelled."""
+        """Stop tracking a cancelled stream."""
         if self._streams is not None:
             self._streams.discard(stream)
 
     async def next_of(self, call: Any, way: Way) -> bytes:
-        """The next message of a stream. Silence when it broke; etcd's refusals; UnavailableError once closed."""
+        """Return the next message of a stream.
+
+        Raises Silence if the stream broke, UnavailableError if the client is closed, or etcd's own error.
+        """
         try:
             message = await call.read()
         except grpc.aio.AioRpcError as error:
@@ -223,7 +226,7 @@ class Client:
 
     # --- connecting -------------------------------------------------------------------------------------------------
     async def _connected(self, deadline_s: float) -> grpc.aio.Channel:
-        """A channel that is up: the current endpoint's, or that of the first other one that can be reached."""
+        """Return a ready channel to the current endpoint, or to the next one that is reachable."""
         while True:
             self.check_open()
             endpoint = self._options.endpoints[self._current]
@@ -246,18 +249,18 @@ class Client:
                 raise
 
     def _hung_up(self) -> bool:
-        """Whether a cancellation comes from `close`, and not from whoever cancelled the caller."""
+        """Return whether a cancellation came from `close` and not from cancelling the calling task."""
         task = asyncio.current_task()
         return self._streams is None and task is not None and not task.cancelling()
 
     def move_on(self, channel: grpc.aio.Channel) -> None:
-        """Ask the next endpoint from now on, if this channel leads to the current one."""
+        """Fail over to the next endpoint, if `channel` belongs to the current one."""
         if self._channels.get(self._options.endpoints[self._current]) is channel:
             self._current = (self._current + 1) % len(self._options.endpoints)
 
-    # --- who asks ---------------------------------------------------------------------------------------------------
+    # --- authentication ---------------------------------------------------------------------------------------------
     async def _way(self, channel: grpc.aio.Channel) -> Way:
-        """The channel with the user's token. NotTaken; StorageError: etcd refuses this user."""
+        """Pair the channel with an auth token. Raises NotTaken, or StorageError if etcd rejects the user."""
         token = self._token if self._options.user else ""
         return Way(channel, await self._new_token(channel) if token is None else token)
 
@@ -265,8 +268,8 @@ class Client:
         is_asked_for = self._authenticating.locked()
         async with self._authenticating:
             if self._token is None:
-                if is_asked_for:  # in vain, as it turns out: wait a little, as that caller does
-                    raise NotTaken(UnavailableError("etcd does not authenticate"))
+                if is_asked_for:  # a concurrent attempt just failed: back off like that caller
+                    raise NotTaken(UnavailableError("could not authenticate with etcd"))
                 self._token = await self._authenticate(channel)
             return self._token
 
@@ -278,17 +281,17 @@ class Client:
             if NO_AUTHENTICATION in (error.details() or ""):
                 return ""
             found = self._judge(error, Way(channel, ""))
-            if isinstance(found, Silence):  # in which the request that needs the token has not left yet
-                raise NotTaken(UnavailableError(f"etcd does not authenticate: {found}")) from None
+            if isinstance(found, Silence):  # the request that needs the token has not been sent yet
+                raise NotTaken(UnavailableError(f"could not authenticate with etcd: {found}")) from None
             raise found from None
 
     def distrust(self, way: Way) -> None:
-        """Authenticate again before the next call, unless that was done since."""
+        """Invalidate this auth token, unless it was already replaced."""
         if self._token == way.token:
             self._token = None
 
     def _judge(self, error: grpc.aio.AioRpcError, way: Way) -> ElanusError | Silence:
-        """What a failed call proves."""
+        """Classify a failed call, and fail over or invalidate the token as needed."""
         details = error.details() or ""
         meaning = meaning_of(error.code(), details)
         told = meaning.kind(meaning.message(details))
@@ -305,19 +308,19 @@ class Client:
 
 
 class Way(NamedTuple):
-    """How a request goes: to which member, and with whose token."""
+    """The channel and auth token that a request uses."""
 
     channel: grpc.aio.Channel
     token: str
 
     @property
     def metadata(self) -> Sequence[tuple[str, str]]:
-        """Headers of a call."""
+        """The gRPC headers of a call."""
         return (_WITH_LEADER, ("token", self.token)) if self.token else (_WITH_LEADER,)
 
 
 class Stream:
-    """A two-way stream; ends with `cancel`."""
+    """A bidirectional gRPC stream. Close it with `cancel`."""
 
     def __init__(self, client: Client, call: Any, way: Way) -> None:
         self._client = client
@@ -325,18 +328,18 @@ class Stream:
         self._way = way
 
     async def next(self) -> bytes:
-        """See `Client.next_of`."""
+        """Return the next message; see `Client.next_of`."""
         return await self._client.next_of(self._call, self._way)
 
     def give_up(self) -> None:
-        """The member does not answer: ask another one next."""
+        """Fail over to another member because this one does not respond."""
         self._client.move_on(self._way.channel)
 
     def distrust(self) -> None:
-        """The member would not have this user: let it authenticate again before the next call."""
+        """Invalidate the auth token because the member rejected it."""
         self._client.distrust(self._way)
 
     def cancel(self) -> None:
-        """Hang up."""
+        """Close the stream."""
         self._client.forget(self)
         self._call.cancel()

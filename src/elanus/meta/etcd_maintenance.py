@@ -1,12 +1,12 @@
-"""The upkeep of an etcd: which versions keep what they acknowledge, how large it is, and how much history it holds.
+"""etcd maintenance: version safety checks, size reporting and history compaction.
 
-etcd keeps every change until it is told to forget it, and refuses all writes once its file reaches a quota. `History`
-tells it to forget: whoever leads runs it, and several at once do no harm. Readers need history for as long as a list
-takes, and for the time that a watch is cut off; one that comes later lists again.
+etcd retains every revision until it is compacted, and rejects all writes once its database file reaches a quota.
+`History` compacts it. The leading coordinator runs it, and concurrent runs are harmless. Readers need history for the
+duration of a paginated list or of a watch's disconnection; a reader that falls further behind lists again.
 
-Forgetting frees pages for the next changes and leaves the file as long as it was, so the file stays below a bound:
-what lives, the changes of the stretch that is kept, and `HISTORY_BYTES_MAX`. Making the file shorter stops an etcd from
-answering meanwhile; that is never needed to stay below the bound, and is left to the operator.
+Compaction frees pages for reuse but does not shrink the file. So the file stays below the sum of the live data, the
+retained history and `HISTORY_BYTES_MAX`. Defragmentation shrinks the file but blocks the member meanwhile. It is never
+needed to stay below that bound and is left to the operator.
 """
 
 from __future__ import annotations
@@ -31,26 +31,31 @@ ANSWER_WITHIN_S: Final = 5.0
 
 LOOK_S: Final = 10.0
 CHANGES_MIN: Final = 1000
-"""Fewer changes are not worth a compaction, which looks at every key."""
+"""Fewer revisions are not worth a compaction, which scans every key."""
 HISTORY_BYTES_MAX: Final = 64 * MIB
-"""An etcd that holds more than this keeps only `HURRIED_S` of its history."""
+"""If etcd uses more space than this, only `HURRIED_S` of history is retained."""
 HURRIED_S: Final = 30.0
 
 FIRST_DURABLE: Final = ((3, 4, 21), (3, 5, 5))
-"""An etcd before these acknowledges what it has not yet synced, and loses it with its machine. By minor version; every
-later one is right."""
+"""The first safe patch release of each minor version.
+
+Earlier releases acknowledge writes before syncing them and can lose them in a machine crash. All later minor versions
+are safe.
+"""
 
 
 class UnsafeEtcdError(ElanusError):
-    """This etcd can lose what it has acknowledged. Nothing was started."""
+    """This etcd version can lose acknowledged writes. Nothing was started."""
 
     code = 1001
     action = Action.UNSUPPORTED
 
 
 def unsafe(version: str) -> str:
-    """What is wrong with an etcd that does not sync before it acknowledges; empty for every other one. What is not
-    etcd's way to name a version is taken: others speak its language, too."""
+    """Return an error message if this etcd version acknowledges writes before syncing them, else "".
+
+    Unrecognized version strings are accepted, because other servers implement the etcd API too.
+    """
     found = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
     if found is None:
         return ""
@@ -59,20 +64,23 @@ def unsafe(version: str) -> str:
     if parts >= first:
         return ""
     return (
-        f"etcd {version} acknowledges writes before they are on disk, and can lose them: take "
+        f"etcd {version} acknowledges writes before they are on disk, and can lose them: upgrade to "
         f"{'.'.join(map(str, first))} or later, which opens the same data"
     )
 
 
 def check_version(version: str) -> None:
-    """UnsafeEtcdError for one that is unsafe."""
+    """Raise UnsafeEtcdError if this version can lose acknowledged writes."""
     if told := unsafe(version):
         raise UnsafeEtcdError(told)
 
 
 class EtcdStatus(NamedTuple):
-    """What one member says of itself. `size_bytes`: of its file; `used_bytes`: without pages that are free;
-    `quota_bytes`: the size at which it refuses all writes, 0 where it does not tell (before 3.6)."""
+    """The status of one etcd member.
+
+    `size_bytes` is the size of its database file, and `used_bytes` excludes free pages. `quota_bytes` is the size at
+    which it rejects all writes, or 0 if it does not report one (before 3.6).
+    """
 
     version: str
     revision: int
@@ -83,7 +91,7 @@ class EtcdStatus(NamedTuple):
 
 
 class EtcdUpkeep:
-    """A connection for these calls alone, as long as its context lasts."""
+    """A dedicated etcd connection for maintenance calls. Use it as an async context manager."""
 
     def __init__(self, runtime: Runtime, options: Options) -> None:
         self._client = Client(runtime, options)
@@ -95,31 +103,34 @@ class EtcdUpkeep:
         await self._client.close()
 
     async def status(self) -> EtcdStatus:
-        """UnavailableError. StatusResponse: header 1, version 2, dbSize 3, errors 8, dbSizeInUse 9, dbSizeQuota 12."""
+        """Return the member's status. Raises UnavailableError if etcd does not respond.
+
+        StatusResponse: header 1, version 2, dbSize 3, errors 8, dbSizeInUse 9, dbSizeQuota 12.
+        """
         reply = fields(await self._client.read(STATUS, b"", ANSWER_WITHIN_S))
         alarms = tuple(one.decode(errors="replace") for one in contents(reply, 8))
         version = content(reply, 2).decode(errors="replace")
         return EtcdStatus(version, revision_of(reply), number(reply, 3), number(reply, 9), number(reply, 12), alarms)
 
     async def compact(self, revision: int) -> None:
-        """Forget all changes before this revision. CompactionRequest: revision 1."""
+        """Discard the history before this revision. CompactionRequest: revision 1."""
         try:
             await self._client.read(COMPACT, integer(1, revision), ANSWER_WITHIN_S)
         except CompactedError:
-            return  # somebody else has seen to it
+            return  # already compacted by another client
 
 
 class History:
-    """Keeps the changes of the last `kept_s` seconds, and forgets those before."""
+    """Compacts etcd's history, retaining the last `kept_s` seconds."""
 
     def __init__(self, kept_s: float) -> None:
         self._kept_s = kept_s
         self._seen: deque[tuple[float, int]] = deque()
-        """When which revision was the newest, oldest first."""
+        """Samples of (time, current revision), oldest first."""
         self._forgotten = 0
 
     async def look(self, upkeep: EtcdUpkeep, now_s: float) -> None:
-        """Forget what is due. UnavailableError whatever is the matter with etcd: all else goes on without this."""
+        """Compact if it is due. Any failure raises UnavailableError, because the cluster can run without this."""
         try:
             revision = self.due(now_s, await upkeep.status())
             if revision:
@@ -128,8 +139,8 @@ class History:
             raise UnavailableError(f"etcd's history is not compacted: {error.message}") from error
 
     def due(self, now_s: float, status: EtcdStatus) -> int:
-        """The revision before which all can be forgotten now; 0: there is not enough to forget."""
-        if self._seen and self._seen[-1][1] > status.revision:  # older data were put in place, or a member lags
+        """Return the revision to compact to, or 0 if there is too little to discard."""
+        if self._seen and self._seen[-1][1] > status.revision:  # etcd was restored, or this member lags
             self._seen.clear()
             self._forgotten = 0
         self._seen.append((now_s, status.revision))
@@ -144,7 +155,7 @@ class History:
 
 
 async def keep_history(runtime: Runtime, events: Events, upkeep: EtcdUpkeep, kept_s: float) -> None:
-    """Look every `LOOK_S`, for ever."""
+    """Compact etcd's history as needed, checking every `LOOK_S` until cancelled."""
     history = History(kept_s)
 
     async def look() -> None:

@@ -1,7 +1,7 @@
-"""Following keys for ever: a list, then its changes, and a list again wherever changes were missed.
+"""List-and-watch: a snapshot of a prefix, then its changes, and a new snapshot whenever changes were missed.
 
-A consumer replaces what it knows by each `Snapshot` and amends it by each `WatchBatch`. So it never needs to know
-that a watch was broken off, by compaction, by a lost connection, or because it read too slowly.
+A consumer replaces its state with each `Snapshot` and updates it with each `WatchBatch`. It never needs to know that a
+watch was interrupted by compaction, by a lost connection or because it read too slowly.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ AGAIN_S: Final = 0.5
 
 
 async def follow(clock: Clock, store: MetaStore, prefix: str) -> AsyncIterator[Snapshot | WatchBatch]:
-    """See the module's head. StorageError when the store is dead."""
+    """Yield snapshots and changes of the prefix indefinitely. Raises StorageError if the store has failed."""
     while True:
         try:
             taken = await store.snapshot(prefix)

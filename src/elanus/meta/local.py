@@ -1,21 +1,21 @@
-"""A MetaStore for the roles of one process: everything in memory, each change first written through a journal.
+"""A single-process MetaStore: all state is in memory, and every change is written to a journal first.
 
-Theory. One lock orders all transactions. A transaction is decided on the state in memory, which nobody else can change
-(one process owns the journal's file), then journaled, then applied and shown to watchers, then answered. So a reader
-never sees what is not durable, point reads cost a dictionary look-up, and they are linearizable: what they miss has not
-been answered yet.
+One lock serializes all transactions. A transaction is evaluated against the in-memory state, which no other process can
+change because this one owns the journal file. It is then journaled, applied, published to watchers and acknowledged. So
+readers see only durable state. A point read is a dictionary lookup and is linearizable: any change that it misses has
+not been acknowledged yet.
 
-Races met here:
+Races that are handled:
 
-1. The caller is cancelled while the journal writes. The write goes on in its thread, so memory must follow it: each
-   commit is a task of its own that nobody but `close` waits for; the caller only waits for its outcome.
-2. The journal fails after it may have written. Memory and file may differ, so the store is dead from there on: the
-   caller is told "unknown", everyone after it StorageError. Only an error that proves that nothing was written
-   (DiskFullError) leaves it alive.
-3. A lease ends while a transaction that puts a key under it waits for the lock. Leases are looked at under the lock.
-4. The machine sleeps, and the clock goes on. Timers do not, so that holders wake up before the ends of their leases
-   do: a lease that is overdue can still be kept alive until its end has begun.
-5. A slow watcher. It holds no queue of its own, only a revision; when the history has moved past it, it is told so.
+1. The caller is cancelled while the journal writes. The write continues on its thread, so memory must follow it. Each
+   commit is therefore its own task, which only `close` waits for; the caller waits only for its outcome.
+2. The journal fails after it may have written. Memory and file may differ, so the store fails permanently: the caller
+   gets OutcomeUnknownError and later callers get StorageError. The store survives only an error that proves that
+   nothing was written (DiskFullError).
+3. A lease expires while a transaction that puts a key under it waits for the lock. Leases are checked under the lock.
+4. The machine suspends, and the clock advances while timers do not. Lease holders then wake before the expiry tasks do,
+   so an overdue lease can still be renewed until its revocation has started.
+5. A watcher is slow. It has no queue, only a revision, and gets CompactedError once the history has moved past it.
 """
 
 from __future__ import annotations
@@ -59,10 +59,10 @@ WATCH_READ_MAX: Final = 64
 
 
 class Journal(Protocol):
-    """Where a local store writes its changes down."""
+    """Durable storage for the changes of a local store."""
 
     async def write(self, change: WatchBatch) -> None:
-        """Make the change durable. DiskFullError: nothing was written. Any other error: it may have been."""
+        """Make the change durable. After DiskFullError nothing was written; after any other error it may have been."""
         ...
 
     async def close(self) -> None:
@@ -79,7 +79,7 @@ class _Lease:
 
 
 class LocalMetaStore:
-    """The MetaStore of one process; without a journal it forgets everything with the process."""
+    """A single-process MetaStore. Without a journal it is not durable."""
 
     def __init__(self, runtime: Runtime, state: State, journal: Journal | None) -> None:
         self._runtime = runtime
@@ -94,23 +94,20 @@ class LocalMetaStore:
 
     # --- reads ------------------------------------------------------------------------------------------------------
     async def get(self, key: str) -> Item | None:
-        """See MetaStore."""
         self._check_open()
         return self._state.items.get(key)
 
     async def range(self, prefix: str) -> list[Item]:
-        """See MetaStore."""
         self._check_open()
         return list(self._state.range(prefix))
 
     async def snapshot(self, prefix: str) -> Snapshot:
-        """See MetaStore."""
         self._check_open()
         return Snapshot(tuple(self._state.range(prefix)), self._state.revision)
 
     # --- transactions -----------------------------------------------------------------------------------------------
     async def transact(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
-        """See MetaStore. OverloadedError when too many wait."""
+        """Run a transaction. Raises OverloadedError if too many are waiting."""
         validate(compares, operations)
         self._check_open()
         if self._waiting >= TRANSACTIONS_WAITING_MAX:
@@ -137,7 +134,7 @@ class LocalMetaStore:
             settle(outcome, OutcomeUnknownError("the meta store stopped during a transaction"))
 
     async def _commit(self, compares: tuple[Compare, ...], operations: tuple[Operation, ...]) -> TransactionResult:
-        """Decide, journal, apply, show. The lock is held."""
+        """Evaluate, journal, apply and publish a transaction. The caller holds the lock."""
         self._check_open()
         if not self._state.holds(compares):
             return TransactionResult(False, self._state.revision)
@@ -166,7 +163,6 @@ class LocalMetaStore:
 
     # --- watch ------------------------------------------------------------------------------------------------------
     async def watch(self, prefix: str, after_revision: int) -> AsyncIterator[WatchBatch]:
-        """See MetaStore."""
         seen = after_revision
         while True:
             self._check_open()
@@ -194,7 +190,6 @@ class LocalMetaStore:
 
     # --- leases -----------------------------------------------------------------------------------------------------
     async def grant(self, ttl_s: float) -> int:
-        """See MetaStore."""
         self._check_open()
         if len(self._leases) >= LEASE_COUNT_MAX:
             raise MetaLimitError(f"{LEASE_COUNT_MAX} leases are held")
@@ -205,13 +200,11 @@ class LocalMetaStore:
         return lease
 
     async def keep_alive(self, lease: int) -> None:
-        """See MetaStore."""
         self._check_open()
         held = self._live(lease)
         held.deadline_s = self._runtime.clock.monotonic_s() + held.ttl_s
 
     async def revoke(self, lease: int) -> None:
-        """See MetaStore."""
         self._check_open()
         held = self._leases.get(lease)
         if held is not None:
@@ -238,7 +231,7 @@ class LocalMetaStore:
                 await self._runtime.clock.sleep(held.ttl_s)
 
     async def _end(self, lease: int, ending: _Lease) -> None:
-        """Delete the lease's keys in transactions that compare them, lest a key put anew meanwhile be lost."""
+        """Delete the lease's keys with compare-and-set, so that a key that was put again meanwhile survives."""
         ending.ended = True
         while held := [item for item in self._state.items.values() if item.lease == lease]:
             held = held[:META_TRANSACTION_OPERATIONS_MAX]
@@ -246,9 +239,9 @@ class LocalMetaStore:
             await self.transact(compares, [Delete(item.key) for item in held])
         self._leases.pop(lease, None)
 
-    # --- life -------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------
     async def close(self) -> None:
-        """See MetaStore. Waits for the transaction under way; those that wait for the lock are refused."""
+        """Close the store. Waits for the running transaction and rejects those that wait for the lock."""
         self._die(UnavailableError("the meta store is closed"))
         for held in self._leases.values():
             if held.job is not None:

@@ -1,4 +1,4 @@
-"""The MetaStore that forgets everything with its process: for tests, the simulator and throw-away servers."""
+"""A non-durable, in-memory MetaStore for tests, the simulator and throwaway servers."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ from elanus.meta.state import State
 
 
 def open_memory(runtime: Runtime) -> LocalMetaStore:
-    """An empty store."""
+    """Return an empty store."""
     return LocalMetaStore(runtime, State(), None)

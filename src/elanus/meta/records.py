@@ -1,11 +1,11 @@
-"""What the catalog stores: one frozen struct per kind of key, its key, and its bytes.
+"""The catalog's records: one frozen struct per kind of key, with its key and its encoding.
 
-A value is MessagePack of [format version, kind, fields by name]. Unknown fields are skipped and missing ones take their
-default, so that a field can be added without a new format; a value of a higher format version is refused.
+A value is the MessagePack array [format version, kind, fields by name]. Unknown fields are skipped and missing ones
+take their default, so adding a field needs no new format version. A value with a higher format version is rejected.
 
-The record of a pchannel is kept as two keys, read together: who owns it under which term, which only the coordinator
-writes, and where replay starts, which only the owner moves. So an owner's compare of its term is one unchanging compare
-of the first key's revision, and moving the second never makes a commit of the same owner lose.
+A pchannel has two keys, which are read together: its owner and term, written only by the coordinator, and its replay
+start, written only by the owner. So the owner checks its term with one constant compare of the first key's revision,
+and advancing the second key never conflicts with that owner's commits.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ R = TypeVar("R", bound=msgspec.Struct)
 FORMAT_VERSION: Final = 1
 KEPT_BYTES_MAX: Final = 8 * KIB
 KEPT_RECORDS_MAX: Final = 1024
-"""Decoded records that are kept, each of at most so many bytes."""
+"""Number of decoded records to cache, each at most `KEPT_BYTES_MAX` long."""
 
 CLUSTER: Final = "cluster"
 PROMOTED: Final = "promoted"
@@ -62,28 +62,28 @@ PCHANNELS: Final = "pchannel/"
 SHARDS: Final = "shard/"
 NODES: Final = "node/"
 DEFINED: Final = (ACCESS, DATABASES, COLLECTIONS, SCHEMAS, ALIASES, LOADS, IMPORTS, GROUP_CONFIGS, MOMENTS)
-"""Where the keys begin that hold what users define."""
+"""Key prefixes of the records that DDL creates."""
 
 
 class NewerFormatError(ElanusError):
-    """Stored by a newer Elanus than this one."""
+    """The data was written by a newer version of Elanus."""
 
     code = 10
     action = Action.UNSUPPORTED
 
 
 class CatalogRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Base of all records of the catalog."""
+    """Base class of all catalog records."""
 
     @property
     def key(self) -> str:
-        """Where the record stands in the meta store."""
+        """The record's key in the meta store."""
         raise NotImplementedError
 
 
 # --- the cluster ----------------------------------------------------------------------------------------------------
 class Cluster(CatalogRecord, frozen=True, kw_only=True):
-    """Identity, also written into the object store: nothing starts when the two differ."""
+    """The cluster id. The object store holds a copy, and startup fails if the two differ."""
 
     cluster_id: str
 
@@ -93,7 +93,7 @@ class Cluster(CatalogRecord, frozen=True, kw_only=True):
 
 
 class Promoted(CatalogRecord, frozen=True, kw_only=True):
-    """The store was moved to another place, where it lives under a new cluster id; here it starts no more."""
+    """Marks a store that was migrated to `target` under a new cluster id. It no longer starts here."""
 
     target: str
     cluster_id: str
@@ -104,8 +104,11 @@ class Promoted(CatalogRecord, frozen=True, kw_only=True):
 
 
 class LogRecord(CatalogRecord, frozen=True, kw_only=True):
-    """Where the log of a cluster is, by the URL that named it. `elsewhere`: by pchannel, where a move that is not
-    finished has taken some. `known`: every place that was ever the cluster's, or was to be."""
+    """The URL of a cluster's WAL.
+
+    `elsewhere` has the URLs of pchannels that an unfinished migration has already moved. `known` lists every URL that
+    the cluster has used or started to migrate to.
+    """
 
     url: str
     elsewhere: dict[str, str] = {}
@@ -117,7 +120,7 @@ class LogRecord(CatalogRecord, frozen=True, kw_only=True):
 
 
 class Election(CatalogRecord, frozen=True, kw_only=True):
-    """The active coordinator, under its lease. The key's create revision is its term."""
+    """The leading coordinator, stored under its lease. The key's create revision is its term."""
 
     node_id: int
     address: str = ""
@@ -128,11 +131,13 @@ class Election(CatalogRecord, frozen=True, kw_only=True):
 
 
 class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
-    """A live node of one role, under its lease. Ids are drawn per start and never used again. `address` names the
-    process's life. `capacity`: what the role counts (a data node: slots; a query node: bytes), 0 where it does not say.
-    A node that is `draining` wants to leave: it is given nothing new, and what it holds is moved away. `labels`: what
-    resource groups may ask for. `controls_access`: whether it was started with access control, which all of a cluster
-    must agree on."""
+    """A live node of one role, stored under its lease.
+
+    Node ids are allocated at each start and never reused. `address` includes the process's incarnation. `capacity` is
+    in the role's unit (task slots for a data node, bytes for a query node), or 0 if unreported. A `draining` node is
+    shutting down: it gets no new work, and its load is moved away. Resource groups select nodes by `labels`.
+    `controls_access` says whether it was started with access control, on which all nodes of a cluster must agree.
+    """
 
     role: str
     node_id: int
@@ -144,7 +149,7 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
 
     @property
     def place(self) -> str:
-        """Where it listens: the address without what names the process's life, which is for its peers alone."""
+        """The listen address, without the incarnation suffix that only peers need."""
         return self.address.partition("#")[0]
 
     @property
@@ -153,7 +158,7 @@ class NodeRecord(CatalogRecord, frozen=True, kw_only=True):
 
 
 class NodeIdBound(CatalogRecord, frozen=True, kw_only=True):
-    """The highest node id ever drawn."""
+    """The highest node id allocated so far."""
 
     value: int
 
@@ -163,7 +168,7 @@ class NodeIdBound(CatalogRecord, frozen=True, kw_only=True):
 
 
 class TimestampBound(CatalogRecord, frozen=True, kw_only=True):
-    """No timestamp at or above `value` has ever been handed out."""
+    """Upper bound of the timestamp allocator: all issued timestamps are below `value`."""
 
     value: int
 
@@ -173,7 +178,7 @@ class TimestampBound(CatalogRecord, frozen=True, kw_only=True):
 
 
 class IdBound(CatalogRecord, frozen=True, kw_only=True):
-    """No id at or above `value` has ever been handed out."""
+    """Upper bound of the id allocator: all issued ids are below `value`."""
 
     value: int
 
@@ -182,9 +187,9 @@ class IdBound(CatalogRecord, frozen=True, kw_only=True):
         return ID_BOUND
 
 
-# --- what users define ----------------------------------------------------------------------------------------------
+# --- DDL records ----------------------------------------------------------------------------------------------------
 class AccessRecord(CatalogRecord, frozen=True, kw_only=True):
-    """All of access control, packed by `meta.access`. There is none before the first change."""
+    """The whole RBAC policy, compressed by `meta.access`. It does not exist before the first change."""
 
     packed: bytes
 
@@ -207,14 +212,17 @@ class Database(CatalogRecord, frozen=True, kw_only=True):
 
 
 class CollectionState(StrEnum):
-    """CREATED: served. DROPPING: no longer visible; its shards are tombstoned, its files and records are going."""
+    """CREATED: in service.
+
+    DROPPING: invisible; its shards are tombstoned and its files and records are being deleted.
+    """
 
     CREATED = "created"
     DROPPING = "dropping"
 
 
 class Collection(CatalogRecord, frozen=True, kw_only=True):
-    """A collection with its newest schema; all versions also stand as `SchemaVersion`s."""
+    """A collection with its newest schema. Every version is also stored as a `SchemaVersion`."""
 
     collection_id: int
     database_id: int
@@ -235,12 +243,15 @@ class Collection(CatalogRecord, frozen=True, kw_only=True):
 
     @property
     def built_indexes(self) -> tuple[IndexDefinition, ...]:
-        """Those that users defined, and those of words that fields have by themselves."""
+        """User-defined indexes, plus the implicit text match indexes of its fields."""
         return (*self.indexes, *word_indexes(self.schema))
 
 
 class SchemaVersion(CatalogRecord, frozen=True, kw_only=True):
-    """A version of a collection's schema, kept as long as the collection: log records and segments name it."""
+    """A version of a collection's schema.
+
+    It lives as long as the collection, as WAL records and segments refer to it.
+    """
 
     collection_id: int
     schema: CollectionSchema
@@ -251,7 +262,7 @@ class SchemaVersion(CatalogRecord, frozen=True, kw_only=True):
 
 
 class Alias(CatalogRecord, frozen=True, kw_only=True):
-    """A second name of a collection, unique among aliases and collections of its database."""
+    """An alternative name of a collection, unique among the aliases and collections of its database."""
 
     database_id: int
     name: str
@@ -263,8 +274,11 @@ class Alias(CatalogRecord, frozen=True, kw_only=True):
 
 
 class LoadRecord(CatalogRecord, frozen=True, kw_only=True):
-    """That a collection shall be served, and how. `partition_ids` None: all, later ones too. `field_ids` (): all.
-    `resource_groups`: of each replica; (): all are in the default one."""
+    """The load configuration of a loaded collection.
+
+    `partition_ids` is None for all partitions, including future ones. Empty `field_ids` means all fields.
+    `resource_groups` has each replica's group, or is empty if all are in the default group.
+    """
 
     collection_id: int
     replica_count: int = 1
@@ -282,14 +296,16 @@ class LoadRecord(CatalogRecord, frozen=True, kw_only=True):
         return self.resource_groups or (DEFAULT_RESOURCE_GROUP,) * self.replica_count
 
     def with_replicas(self, groups: tuple[str, ...]) -> LoadRecord:
-        """The same with one replica in each of these resource groups."""
+        """Return a copy with one replica in each of these resource groups."""
         named = () if set(groups) == {DEFAULT_RESOURCE_GROUP} else groups
         return msgspec.structs.replace(self, replica_count=len(groups), resource_groups=named)
 
 
 class GroupConfigs(CatalogRecord, frozen=True, kw_only=True):
-    """Configurations of resource groups by name, in one record: a change of several takes effect whole. What is missing
-    of the default group's is as it always was."""
+    """Resource group configurations by name, in one record so that a change of several is atomic.
+
+    The default group has its built-in configuration unless it is listed.
+    """
 
     configs: dict[str, ResourceGroupConfig] = {}
 
@@ -299,7 +315,7 @@ class GroupConfigs(CatalogRecord, frozen=True, kw_only=True):
 
 
 class GroupedNodes(CatalogRecord, frozen=True, kw_only=True):
-    """The query nodes that were last in each resource group but the default one."""
+    """The last known query nodes of each resource group except the default group."""
 
     node_ids: dict[str, tuple[int, ...]] = {}
 
@@ -309,7 +325,7 @@ class GroupedNodes(CatalogRecord, frozen=True, kw_only=True):
 
 
 class Dropped(CatalogRecord, frozen=True, kw_only=True):
-    """A collection that was dropped, with its records and files: whatever its folder still gets is garbage."""
+    """Tombstone of a fully dropped collection. Any file that still appears in its directory is garbage."""
 
     collection_id: int
 
@@ -319,7 +335,7 @@ class Dropped(CatalogRecord, frozen=True, kw_only=True):
 
 
 class Intent(CatalogRecord, frozen=True, kw_only=True):
-    """A DDL under way, carried to its end by whoever is coordinator. `body` is the coordinator's own encoding."""
+    """A DDL operation in progress, which the current coordinator completes. `body` is in the coordinator's encoding."""
 
     intent_id: int
     kind: str
@@ -332,7 +348,7 @@ class Intent(CatalogRecord, frozen=True, kw_only=True):
 
 
 class LastDefinition(CatalogRecord, frozen=True, kw_only=True):
-    """The number of the definition that was committed last. Numbers only rise."""
+    """The sequence number of the last committed DDL operation. Numbers only increase."""
 
     number: int
 
@@ -342,7 +358,7 @@ class LastDefinition(CatalogRecord, frozen=True, kw_only=True):
 
 
 class SavedDefinition(CatalogRecord, frozen=True, kw_only=True):
-    """A snapshot of the catalog among the objects knows all definitions up to this number: no log has to keep them."""
+    """A catalog checkpoint covers all DDL operations up to this number, so no WAL has to retain them."""
 
     number: int
 
@@ -352,9 +368,11 @@ class SavedDefinition(CatalogRecord, frozen=True, kw_only=True):
 
 
 class ImportJob(CatalogRecord, frozen=True, kw_only=True):
-    """An import of files. What has come of it so far stands in the manifests of the collection's shards, as an
-    `OpenImport`. `collection`: its name when the job began. `partition_ids`: where rows go; all where a partition key
-    decides on that. Times in milliseconds since 1970."""
+    """A bulk import job. Its results so far are an `OpenImport` in the manifests of the collection's shards.
+
+    `collection` is the collection's name when the job started. `partition_ids` are the target partitions: all of them
+    if a partition key routes the rows. Times are Unix milliseconds.
+    """
 
     job_id: int
     collection_id: int
@@ -378,7 +396,7 @@ class ImportJob(CatalogRecord, frozen=True, kw_only=True):
 
 # --- backups --------------------------------------------------------------------------------------------------------
 class MomentRecord(CatalogRecord, frozen=True, kw_only=True):
-    """A moment that somebody copies. `file` holds it (`meta.moments`); what that names is kept, too."""
+    """A pinned backup point. `file` is its manifest (`meta.backup_manifest`), whose files are pinned too."""
 
     moment_id: int
     file: FileRef
@@ -391,7 +409,10 @@ class MomentRecord(CatalogRecord, frozen=True, kw_only=True):
 
 
 class RestoreState(StrEnum):
-    """EXPECTED: files are being brought. FINISHING: an intent makes the collections. GIVEN_UP: the files are going."""
+    """EXPECTED: files are being copied.
+
+    FINISHING: an intent creates the collections. GIVEN_UP: files are being deleted.
+    """
 
     EXPECTED = "expected"
     FINISHING = "finishing"
@@ -400,7 +421,7 @@ class RestoreState(StrEnum):
 
 
 class RestoreRecord(CatalogRecord, frozen=True, kw_only=True):
-    """A restore and the collections that it is to make. `token`: in the name of the file that says how."""
+    """A restore and the collections that it creates. `token` is part of the name of its plan file."""
 
     restore_id: int
     collection_ids: tuple[int, ...]
@@ -416,7 +437,10 @@ class RestoreRecord(CatalogRecord, frozen=True, kw_only=True):
 
 # --- logs and shards ------------------------------------------------------------------------------------------------
 class Pchannel(CatalogRecord, frozen=True, kw_only=True):
-    """Who may append to a log. Written by the coordinator before it acts; the term only grows. `owner` 0: nobody."""
+    """The node that may append to a pchannel (`owner` 0: none).
+
+    The coordinator writes this record before it acts on it. The term only increases.
+    """
 
     name: str
     term: int
@@ -428,9 +452,11 @@ class Pchannel(CatalogRecord, frozen=True, kw_only=True):
 
 
 class ReplayFrom(CatalogRecord, frozen=True, kw_only=True):
-    """Where replay of a log starts. Moved by the owner, under a compare of its term, over covered records only.
+    """The position at which replay of a pchannel starts.
 
-    `timestamp`: no record below has a higher one. Manifests do not say so for all: that of a dropped shard is gone."""
+    The owner advances it, guarded by its term, and only past records that manifests cover. `timestamp` is an upper
+    bound on the timestamps of earlier records. Manifests cannot supply that bound, because a dropped shard has none.
+    """
 
     name: str
     position: Position = ORIGIN
@@ -442,11 +468,11 @@ class ReplayFrom(CatalogRecord, frozen=True, kw_only=True):
 
 
 class ShardPointer(CatalogRecord, frozen=True, kw_only=True):
-    """The one key of a shard: its committed manifest.
+    """A shard's only key: the pointer to its committed manifest.
 
-    `previous` is the manifest before it, whose `flushed_through` alone lets replay start later. `lineage` holds the
-    tokens of the versions before this one, newest last: by it a writer learns whether an attempt of unknown outcome
-    landed. A `dropped` shard takes no more commits.
+    `previous` is the preceding manifest; only its `flushed_through` may advance the replay start. `lineage` holds the
+    tokens of earlier versions, newest last, from which a writer learns whether an attempt with an unknown outcome
+    committed. A `dropped` shard rejects further commits.
     """
 
     vchannel: str
@@ -467,68 +493,62 @@ class ShardPointer(CatalogRecord, frozen=True, kw_only=True):
 
 # --- keys -----------------------------------------------------------------------------------------------------------
 def node_key(role: str, node_id: int) -> str:
-    """Of a `NodeRecord`."""
     return f"{NODES}{role}/{node_id:020d}"
 
 
 def collection_key(collection_id: int) -> str:
-    """Of a `Collection`."""
     return f"{COLLECTIONS}{collection_id:020d}"
 
 
 def schemas_prefix(collection_id: int) -> str:
-    """Before the `SchemaVersion`s of a collection, oldest first."""
+    """Return the key prefix of a collection's `SchemaVersion` records, which sort oldest first."""
     return f"{SCHEMAS}{collection_id:020d}/"
 
 
 def aliases_prefix(database_id: int) -> str:
-    """Before the `Alias`es of a database, by name."""
+    """Return the key prefix of a database's `Alias` records, which sort by name."""
     return f"{ALIASES}{database_id:020d}/"
 
 
 def load_key(collection_id: int) -> str:
-    """Of a `LoadRecord`."""
     return f"{LOADS}{collection_id:020d}"
 
 
 def import_key(job_id: int) -> str:
-    """Of an `ImportJob`."""
     return f"{IMPORTS}{job_id:020d}"
 
 
 def moment_key(moment_id: int) -> str:
-    """Of a `MomentRecord`."""
     return f"{MOMENTS}{moment_id:020d}"
 
 
 def restore_key(restore_id: int) -> str:
-    """Of a `RestoreRecord`."""
     return f"{RESTORES}{restore_id:020d}"
 
 
 def pchannel_prefix(name: str) -> str:
-    """Before both keys of a pchannel."""
+    """Return the prefix of both keys of a pchannel."""
     return f"{PCHANNELS}{name}/"
 
 
 def owner_key(name: str) -> str:
-    """Of a `Pchannel`."""
+    """Return the key of a `Pchannel` record."""
     return f"{pchannel_prefix(name)}owner"
 
 
 def replay_key(name: str) -> str:
-    """Of a `ReplayFrom`."""
+    """Return the key of a `ReplayFrom` record."""
     return f"{pchannel_prefix(name)}replay_from"
 
 
 def shard_key(vchannel: str) -> str:
-    """Of a `ShardPointer`."""
+    """Return the key of a `ShardPointer` record."""
     return f"{SHARDS}{vchannel}"
 
 
-# --- bytes ----------------------------------------------------------------------------------------------------------
+# --- encoding -------------------------------------------------------------------------------------------------------
 class CatalogSnapshot(msgspec.Struct, frozen=True):
-    """Keys and values of the whole catalog as they were at `revision`, leased keys left out."""
+    """A catalog checkpoint: all keys and values at `revision`, except leased keys."""
 
     revision: int
     values: tuple[tuple[str, bytes], ...]
@@ -568,14 +588,15 @@ _ENVELOPE: Final = msgspec.msgpack.Decoder(tuple[int, str, msgspec.Raw])
 
 
 def encode(record: msgspec.Struct) -> bytes:
-    """Bytes of a record, manifest or snapshot."""
+    """Encode a record, manifest or catalog checkpoint."""
     return msgspec.msgpack.encode((FORMAT_VERSION, _KINDS[type(record)], record))
 
 
 def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
-    """The record of that kind. CorruptedError or NewerFormatError, which name `where`.
+    """Decode a record of this kind. Raises CorruptedError or NewerFormatError, with `where` in the message.
 
-    The same few bytes are read again and again, by whoever asks and by whoever watches: small records are kept."""
+    Small records are cached, because readers and watchers decode the same bytes repeatedly.
+    """
     try:
         if type(data) is bytes and len(data) <= KEPT_BYTES_MAX:
             return cast("R", _kept(kind, data))
@@ -589,7 +610,7 @@ def decode(kind: type[R], data: bytes | memoryview, where: str) -> R:
 def _decoded(kind: type[R], data: bytes | memoryview) -> R:
     version, name, fields = _ENVELOPE.decode(data)
     if version > FORMAT_VERSION:
-        raise NewerFormatError(f"format {version}; this Elanus knows {FORMAT_VERSION}")
+        raise NewerFormatError(f"format {version} is too new; this Elanus reads up to format {FORMAT_VERSION}")
     if name != _KINDS[kind]:
         raise CorruptedError(f"holds a {name} instead of a {_KINDS[kind]}")
     return msgspec.msgpack.decode(fields, type=kind)

@@ -1,15 +1,15 @@
-"""The MetaStore of a local folder: one sqlite file, owned by one process, mirrored in memory.
+"""The MetaStore of a local data directory: one sqlite file, owned by one process and cached in memory.
 
-Durability. WAL journal with synchronous=FULL (and fullfsync where the system has it): a commit returns when its frames
-are synced. With NORMAL, sqlite's usual advice for WAL, a committed manifest pointer could roll back at power loss after
-the log behind it was truncated. The exclusive locking mode keeps a second process out and needs no shared-memory file.
+Durability. sqlite runs in WAL mode with synchronous=FULL (and fullfsync where available), so a commit returns after its
+frames are synced. With NORMAL, sqlite's usual advice for WAL mode, a committed manifest pointer could roll back on
+power loss after our own WAL was truncated. Exclusive locking keeps other processes out and needs no shared-memory file.
 
-Damage. sqlite checks no content. So each row carries a CRC-32, and the head row one over its own numbers and, by
-exclusive or, those of all rows; every commit moves it and opening verifies it. That finds flipped bits, lost rows and
-pages that fell back to an older content. Commits that recovery would drop are found by `sqlite_journal`.
+Corruption. sqlite does not checksum content. So each row has a CRC-32, and the head row holds a checksum of its own
+fields XORed with those of all rows. Every commit updates it, and opening verifies it. This detects flipped bits, lost
+rows and pages that reverted to older content. `sqlite_journal` detects commits that recovery would drop.
 
-Leases. They live and end with the process, so a key under a lease is never written: only the revision is. Opening takes
-one revision for itself (nobody was told of it before), so that a watcher from an earlier process lists again.
+Leases. They end with the process, so a leased key is never written; only the revision is. Opening consumes one new
+revision, so that a watcher from an earlier process has to list again.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ STORE_BYTES_MAX: Final = 2 * GIB
 _PAGE_BYTES: Final = 4096
 _PAGE_BYTES_MIN: Final = 512
 
-# sqlite's primary result codes; those not named here come from damaged content (or of a fault of ours).
+# sqlite's primary result codes. Any other code means corrupted content (or a bug of ours).
 _KINDS: Final[dict[int, type[ElanusError]]] = {
     3: StorageError,  # PERM
     5: InUseError,  # BUSY
@@ -80,9 +80,9 @@ class _Opened(NamedTuple):
 
 
 async def open_sqlite(runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_MAX) -> LocalMetaStore:
-    """Open or create the store in the file `path` (absolute; its folder is created); it never outgrows `bytes_max`.
+    """Open or create the store at the absolute `path`, creating its directory. It never exceeds `bytes_max`.
 
-    InUseError: another process holds it. CorruptedError: its content is damaged, or written by a newer Elanus.
+    Raises InUseError if another process holds it, and CorruptedError if it is damaged or from a newer Elanus.
     """
     opened = await runtime.compute.run_io(_open, runtime, path, bytes_max)
     journal = SqliteJournal(runtime, path, opened)
@@ -90,10 +90,10 @@ async def open_sqlite(runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_
 
 
 class SqliteJournal:
-    """Writes a local store's changes into its sqlite file. One call at a time; all on disk threads.
+    """Writes a local store's changes to its sqlite file, one call at a time, on I/O threads.
 
-    A caller that is cancelled leaves its write to a thread. The connection is not closed under that: sqlite would write
-    to memory that is no longer its own.
+    The write of a cancelled caller continues on its thread. A lock keeps `close` from closing the connection during
+    that write, which would be a use-after-free in sqlite.
     """
 
     def __init__(self, runtime: Runtime, path: str, opened: _Opened) -> None:
@@ -105,11 +105,9 @@ class SqliteJournal:
         self._digest = _digest(self._checksums.values())
 
     async def write(self, change: WatchBatch) -> None:
-        """See Journal."""
         await self._runtime.compute.run_io(_typed, self._path, self._write, change)
 
     async def close(self) -> None:
-        """See Journal."""
         await self._runtime.compute.run_io(_typed, self._path, self._close)
 
     def _close(self) -> None:
@@ -155,12 +153,12 @@ class SqliteJournal:
 
 # --- opening --------------------------------------------------------------------------------------------------------
 def _open(runtime: Runtime, path: str, bytes_max: int) -> _Opened:
-    """Blocking. The folder's entry for the file is durable on return."""
+    """Open the file. Blocking. Its directory entry is durable on return."""
     folder = path.rpartition("/")[0]
     runtime.files.make_directory(folder)
     fresh = not runtime.files.exists(path)
     if not fresh and 0 < runtime.files.size(path) < _PAGE_BYTES_MIN:
-        raise CorruptedError(f"{path}: cut off")  # sqlite would start anew
+        raise CorruptedError(f"{path}: the file is truncated")  # sqlite would treat it as new
     journal = f"{path}-wal"
     commits = commit_frames(runtime.files.read(journal)) if runtime.files.exists(journal) else []
     opened = _typed(path, _open_file, path, bytes_max, commits)
@@ -188,22 +186,22 @@ def _open_file(path: str, bytes_max: int, commits: list[int]) -> _Opened:
 
 
 def _check_recovery(connection: sqlite3.Connection, path: str, commits: list[int]) -> None:
-    """Compare the commits in the write-ahead file with what sqlite recovered of them."""
+    """Raise CorruptedError if sqlite's recovery dropped more than one commit of its write-ahead file."""
     recovered = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1]
     lost = [frame for frame in commits if frame > recovered]
     if len(lost) > 1:
-        raise CorruptedError(f"{path}-wal: damaged after frame {recovered}, with {len(lost)} commits behind it")
+        raise CorruptedError(f"{path}-wal: damaged after frame {recovered}, and {len(lost)} commits follow the damage")
 
 
 def _ensure_tables(connection: sqlite3.Connection, path: str) -> None:
     version = connection.execute("PRAGMA user_version").fetchone()[0]
     if version == 0:
         if connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]:
-            raise CorruptedError(f"{path}: not a meta store of Elanus")
+            raise CorruptedError(f"{path}: not an Elanus meta store")
         for statement in _TABLES:
             connection.execute(statement)
     elif version != FORMAT_VERSION:
-        raise CorruptedError(f"{path}: meta store of format {version}; this Elanus knows {FORMAT_VERSION}")
+        raise CorruptedError(f"{path}: the meta store has format {version}; this Elanus reads format {FORMAT_VERSION}")
 
 
 def _load(connection: sqlite3.Connection, path: str) -> tuple[int, list[Item]]:
@@ -219,12 +217,12 @@ def _load(connection: sqlite3.Connection, path: str) -> tuple[int, list[Item]]:
         checksums.append(row[-1])
     revision, count, digest = head
     if count != len(items) or digest != _digest(checksums) ^ _head_checksum(revision, count):
-        raise CorruptedError(f"{path}: the meta store's items are not those of revision {revision}")
+        raise CorruptedError(f"{path}: the meta store's items do not match the checksum of revision {revision}")
     return revision, items
 
 
 def _item(row: tuple[Any, ...]) -> Item | None:
-    """The item of a row; None when it is damaged. A damaged row may hold values of any type."""
+    """Return the item in a row, or None if the row is damaged. A damaged row may hold values of any type."""
     key, value, created, modified, checksum = row
     if not (isinstance(key, str) and isinstance(value, bytes) and isinstance(created, int)):
         return None
@@ -252,7 +250,7 @@ def _digest(checksums: Iterable[int]) -> int:
 
 # --- errors ---------------------------------------------------------------------------------------------------------
 def _typed(path: str, function: Callable[..., T], *arguments: Any) -> T:
-    """Call, turning sqlite's errors into ours."""
+    """Call `function`, translating sqlite errors to Elanus errors."""
     try:
         return function(*arguments)
     except sqlite3.Error as error:

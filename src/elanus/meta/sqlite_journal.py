@@ -1,12 +1,12 @@
-"""Finds commits that sqlite would silently forget.
+"""Detects commits that sqlite's recovery would silently drop.
 
-Recovery of sqlite's write-ahead file stops at the first frame whose checksum is wrong, whatever follows. That is right
-for a commit torn by a crash, of which there can be only one, the last: the next begins after its sync. Two or more
-commits behind the recovered end mean that synced, answered commits are damaged.
+Recovery of sqlite's write-ahead file stops at the first frame with a wrong checksum, whatever follows. That is correct
+for a commit torn by a crash. Only the last commit can be torn, because the next one starts after its sync. Two or more
+commits past the recovered end mean that synced, acknowledged commits are damaged.
 
 The format (sqlite.org/fileformat2.html, "The Write-Ahead Log"): a header of 8 big-endian words {magic, version, page
 size, checkpoint number, salt 1, salt 2, checksum 1, checksum 2}; then frames of {page number, pages after commit or 0,
-salt 1, salt 2, checksum 1, checksum 2} and a page. Frames with other salts are left from an earlier round.
+salt 1, salt 2, checksum 1, checksum 2} and a page. Frames with other salts predate the file's last reset.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _PAGE_BYTES_MAX: Final = 65536
 
 
 def commit_frames(content: bytes) -> list[int]:
-    """Numbers (from 1) of the frames of the current round that end a commit, valid or not."""
+    """Return the 1-based numbers of the commit frames with the current salts, whether valid or not."""
     if len(content) <= _HEADER_BYTES + _FRAME_HEADER_BYTES:
         return []
     page_bytes = struct.unpack_from(">I", content, 8)[0]
@@ -41,7 +41,7 @@ def commit_frames(content: bytes) -> list[int]:
 
 
 def _header_is_whole(content: bytes) -> bool:
-    """sqlite's own check of the header."""
+    """Verify the header checksum as sqlite does."""
     magic = struct.unpack_from(">I", content)[0]
     order = "<" if magic == _LITTLE_ENDIAN_MAGIC else ">"
     words = struct.unpack_from(f"{order}6I", content)

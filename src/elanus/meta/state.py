@@ -1,7 +1,7 @@
-"""The contents of a MetaStore that lives in one process: items by key, the revision, and the recent changes.
+"""The in-memory state of a single-process MetaStore: items by key, the revision, and recent changes.
 
-Plain values and no I/O: `stage` computes a change, `apply` makes it so. Between the two a journal may write it down.
-`history` is dense: entry i is the change of revision `floor + 1 + i`, so that a watcher needs only a number.
+There is no I/O here. `stage` computes a change and `apply` applies it; a journal may write it in between. The history
+is dense: entry i is the change of revision `floor + 1 + i`, so a watcher needs to track only a revision.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ HISTORY_BYTES_MAX: Final = 16 * MIB
 
 
 class State:
-    """See the module's head. Not for use from several threads."""
+    """The items and recent history of a local store. Not thread-safe."""
 
     def __init__(self, items: Iterable[Item] = (), revision: int = 0) -> None:
         """Start with `items` as of `revision`; changes up to it are not in the history."""
@@ -32,11 +32,11 @@ class State:
 
     @property
     def floor(self) -> int:
-        """The revision up to which changes are forgotten."""
+        """The last revision that is no longer in the history."""
         return self.revision - len(self._history)
 
     def range(self, prefix: str) -> Iterator[Item]:
-        """Items whose key starts with `prefix`, in key order."""
+        """Yield the items whose key starts with `prefix`, in key order."""
         for position in range(bisect_left(self._keys, prefix), len(self._keys)):
             key = self._keys[position]
             if not key.startswith(prefix):
@@ -44,11 +44,11 @@ class State:
             yield self.items[key]
 
     def holds(self, compares: Iterable[Compare]) -> bool:
-        """Whether all conditions are met now."""
+        """Return whether all compares hold."""
         return all(compare.holds(self.items.get(compare.key)) for compare in compares)
 
     def stage(self, operations: Sequence[Operation]) -> WatchBatch | None:
-        """The change these operations would make at the next revision; None if they change nothing."""
+        """Return the change that these operations would make at the next revision, or None if they change nothing."""
         revision = self.revision + 1
         events = []
         for operation in operations:
@@ -62,7 +62,7 @@ class State:
         return WatchBatch(revision, tuple(events)) if events else None
 
     def apply(self, change: WatchBatch) -> None:
-        """Make a staged change the newest one."""
+        """Apply a staged change."""
         check(change.revision == self.revision + 1, f"meta change {change.revision} after {self.revision}")
         for event in change.events:
             if event.item is None:
@@ -76,9 +76,11 @@ class State:
         self._remember(change)
 
     def changes_after(self, revision: int, count_max: int) -> list[WatchBatch]:
-        """Up to `count_max` changes above `revision`, oldest first. CompactedError when some are forgotten."""
+        """Return up to `count_max` changes after `revision`, oldest first. Raises CompactedError if any is gone."""
         if revision < self.floor:
-            raise CompactedError(f"changes after revision {revision} are gone; those after {self.floor} are kept")
+            raise CompactedError(
+                f"cannot watch from revision {revision}: the history is compacted up to revision {self.floor}"
+            )
         first = revision - self.floor
         return [self._history[index] for index in range(first, min(len(self._history), first + count_max))]
 

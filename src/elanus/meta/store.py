@@ -1,17 +1,17 @@
-"""The MetaStore port: a small, linearizable, transactional key-value store with watch and leases (etcd's semantics).
+"""The MetaStore interface: a small, linearizable, transactional key-value store with etcd's watches and leases.
 
-Invariants of every implementation, checked by `testing.conformance_meta`:
+Every implementation has these invariants, which `testing.conformance.meta` checks:
 
-- One global revision. It grows by exactly one with each transaction that changes anything, and only then. All keys a
-  transaction writes carry that revision. No revision is ever used twice, across restarts too.
-- `get`, `range` and `transact` are linearizable: a call begun after another has returned sees its effect.
-- A transaction is all or nothing, and durable when `transact` returns.
-- A watcher sees every change above its revision in order, one batch per revision, or learns that it cannot.
-- A key put under a lease vanishes in a transaction of its own some time after the lease's end, and at the latest when
-  the store is next opened. Leases say whom to replace; nothing that must be safe may depend on when they end.
+- There is one global revision. It grows by exactly one with each transaction that changes anything, and only then. All
+  keys that a transaction writes carry that revision. No revision is reused, even across restarts.
+- `get`, `range` and `transact` are linearizable: a call that starts after another has returned sees its effect.
+- A transaction is atomic, and durable when `transact` returns.
+- A watcher receives every change after its revision in order, one batch per revision, or gets an error.
+- A leased key is deleted in a separate transaction some time after the lease expires, at the latest when the store is
+  next opened. Leases are for failure detection only; safety must never depend on when they expire.
 
-Values are at most `META_VALUE_BYTES_MAX` long; a transaction has at most `META_TRANSACTION_OPERATIONS_MAX` compares and
-as many operations, and names a key in at most one operation.
+Values are at most `META_VALUE_BYTES_MAX` long. A transaction has at most `META_TRANSACTION_OPERATIONS_MAX` compares and
+as many operations, and at most one operation per key.
 """
 
 from __future__ import annotations
@@ -27,33 +27,33 @@ from elanus.base.limits import KIB, META_TRANSACTION_OPERATIONS_MAX, META_VALUE_
 
 KEY_BYTES_MAX: Final = KIB
 TRANSACTION_BYTES_MAX: Final = META_VALUE_BYTES_MAX + 256 * KIB
-"""Keys and values of one transaction; below etcd's request limit of 1.5 MiB."""
+"""Limit on the keys and values of one transaction; below etcd's request limit of 1.5 MiB."""
 NO_LEASE: Final = 0
 
 
 class CompactedError(ElanusError):
-    """Changes above the asked revision are no longer kept: list again, then watch from the list's revision."""
+    """The changes after the requested revision were compacted. List again, then watch from the list's revision."""
 
     code = 5
     action = Action.RETRY
 
 
 class LeaseGoneError(ElanusError):
-    """The lease has ended or never was; its keys are gone or going."""
+    """The lease has expired or never existed. Its keys are deleted or about to be."""
 
     code = 5
     action = Action.FENCED
 
 
 class MetaLimitError(ElanusError):
-    """A key, value or transaction exceeds the store's bounds. Nothing was done."""
+    """A key, value or transaction exceeds the store's limits. Nothing was written."""
 
     code = 1100
     action: ClassVar[Action] = Action.FIX_REQUEST
 
 
 class Item(msgspec.Struct, frozen=True):
-    """A key as stored. `create_revision`: since when it exists without a break; `mod_revision`: its last put."""
+    """A stored key. `create_revision` is the revision of its latest creation, `mod_revision` that of its last put."""
 
     key: str
     value: bytes
@@ -63,7 +63,7 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Field(StrEnum):
-    """What of an item a compare looks at."""
+    """The attribute of an item that a compare tests."""
 
     CREATE_REVISION = "create_revision"
     MOD_REVISION = "mod_revision"
@@ -81,7 +81,7 @@ class Compare(msgspec.Struct, frozen=True):
     operand: int | bytes
 
     def holds(self, item: Item | None) -> bool:
-        """Whether the condition is met by what is stored under its key."""
+        """Return whether the condition holds for the item stored under its key."""
         if self.field is Field.VALUE:
             return item is not None and item.value == self.operand
         if item is None:
@@ -91,27 +91,27 @@ class Compare(msgspec.Struct, frozen=True):
 
 
 def absent(key: str) -> Compare:
-    """The key does not exist."""
+    """Return the condition that the key does not exist."""
     return Compare(key, Field.CREATE_REVISION, 0)
 
 
 def unchanged(key: str, mod_revision: int) -> Compare:
-    """The key was last put at `mod_revision` (0: it does not exist)."""
+    """Return the condition that the key was last put at `mod_revision` (0: it does not exist)."""
     return Compare(key, Field.MOD_REVISION, mod_revision)
 
 
 def created_at(key: str, create_revision: int) -> Compare:
-    """The key exists without a break since `create_revision`."""
+    """Return the condition that the key has existed continuously since `create_revision`."""
     return Compare(key, Field.CREATE_REVISION, create_revision)
 
 
 def has_value(key: str, value: bytes) -> Compare:
-    """The key holds exactly these bytes."""
+    """Return the condition that the key holds exactly these bytes."""
     return Compare(key, Field.VALUE, value)
 
 
 class Put(msgspec.Struct, frozen=True, tag="put"):
-    """Store a value; without a lease the key loses the one it had."""
+    """An operation that stores a value. A put without a lease detaches the key's previous lease."""
 
     key: str
     value: bytes
@@ -119,7 +119,7 @@ class Put(msgspec.Struct, frozen=True, tag="put"):
 
 
 class Delete(msgspec.Struct, frozen=True, tag="delete"):
-    """Remove a key; a missing one is not an error and not a change."""
+    """An operation that removes a key. A missing key is neither an error nor a change."""
 
     key: str
 
@@ -128,7 +128,7 @@ Operation = Put | Delete
 
 
 class Transaction(msgspec.Struct, frozen=True):
-    """If all compares hold, do all operations. Transactions add up: `a + b` asks for both sets of conditions."""
+    """Operations that run atomically if all compares hold. `a + b` combines the compares and operations of both."""
 
     compares: tuple[Compare, ...] = ()
     operations: tuple[Operation, ...] = ()
@@ -139,21 +139,21 @@ class Transaction(msgspec.Struct, frozen=True):
 
 
 class TransactionResult(msgspec.Struct, frozen=True):
-    """`revision` is the store's after the transaction; when it changed something, that of its keys."""
+    """The outcome of a transaction, and the store's revision after it, which any keys that it wrote carry."""
 
     succeeded: bool
     revision: int
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """Items sorted by key, as they all were at `revision`: watch after it to miss nothing."""
+    """Items sorted by key, as of `revision`. A watch from that revision misses no change."""
 
     items: tuple[Item, ...]
     revision: int
 
 
 class KeyChange(msgspec.Struct, frozen=True):
-    """What became of a key: its new item, or None when it was deleted."""
+    """A change of one key: its new item, or None if it was deleted."""
 
     key: str
     item: Item | None
@@ -167,60 +167,63 @@ class WatchBatch(msgspec.Struct, frozen=True):
 
 
 class MetaStore(Protocol):
-    """See the module's head.
+    """A transactional key-value store with the invariants listed in the module docstring.
 
-    Any verb may raise UnavailableError (nothing was done) or StorageError (the store is dead); `transact` also
-    OutcomeUnknownError: it was done, will be done, or never will be; read back before doing it again.
+    Any method may raise UnavailableError (nothing was written) or StorageError (the store has failed permanently).
+    `transact` may also raise OutcomeUnknownError: the transaction may have committed or may still commit, so read back
+    before retrying.
     """
 
     async def get(self, key: str) -> Item | None:
-        """The item of a key. Linearizable."""
+        """Return the item under a key. Linearizable."""
         ...
 
     async def range(self, prefix: str) -> list[Item]:
-        """Items whose key starts with `prefix`, sorted by key, as they were at one revision. Linearizable."""
+        """Return the items whose key starts with `prefix`, sorted by key, as of one revision. Linearizable."""
         ...
 
     async def snapshot(self, prefix: str) -> Snapshot:
-        """As `range`, with the revision."""
+        """Like `range`, but also return the revision."""
         ...
 
     async def transact(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
-        """If all compares hold do all operations, durably; without operations: a linearizable check.
+        """If all compares hold, apply all operations durably. Without operations, this is a linearizable check.
 
-        LeaseGoneError: a put names a lease that has ended. DiskFullError, MetaLimitError: nothing was done.
+        Raises LeaseGoneError if a put names an expired lease. After DiskFullError or MetaLimitError nothing was
+        written.
         """
         ...
 
     def watch(self, prefix: str, after_revision: int) -> AsyncIterator[WatchBatch]:
-        """Changes with revision > `after_revision`, for ever, one batch per revision.
+        """Yield the changes after `after_revision` indefinitely, one batch per revision.
 
-        CompactedError, at the start or when the reader falls too far behind: list again. UnavailableError: closed.
+        Raises CompactedError, at the start or when the reader falls too far behind; list again then. Raises
+        UnavailableError if the store is closed.
         """
         ...
 
     async def grant(self, ttl_s: float) -> int:
-        """A new lease (> 0) that ends `ttl_s` seconds after its last `keep_alive`."""
+        """Return a new lease id (> 0). The lease expires `ttl_s` seconds after its last `keep_alive`."""
         ...
 
     async def keep_alive(self, lease: int) -> None:
-        """Begin the lease's time anew. LeaseGoneError when it has ended."""
+        """Renew the lease. Raises LeaseGoneError if it has expired."""
         ...
 
     async def revoke(self, lease: int) -> None:
-        """End the lease and delete its keys; durable on return. An ended lease is fine."""
+        """End the lease and durably delete its keys. An expired lease is not an error."""
         ...
 
     async def close(self) -> None:
-        """Release everything; all leases end. Idempotent."""
+        """Release all resources and end all leases. Idempotent."""
         ...
 
 
 def validate(compares: Iterable[Compare], operations: Sequence[Operation]) -> None:
-    """Raise MetaLimitError unless the transaction keeps the port's bounds."""
+    """Raise MetaLimitError if the transaction exceeds the interface's limits."""
     compares = tuple(compares)
     if max(len(compares), len(operations)) > META_TRANSACTION_OPERATIONS_MAX:
-        raise MetaLimitError(f"a meta transaction of {len(compares)} compares and {len(operations)} operations")
+        raise MetaLimitError(f"meta transaction too large: {len(compares)} compares and {len(operations)} operations")
     keys = [operation.key for operation in operations]
     check(len(set(keys)) == len(keys), f"a meta transaction writes a key twice: {keys}")
     for key in (*keys, *(compare.key for compare in compares)):
@@ -233,4 +236,4 @@ def validate(compares: Iterable[Compare], operations: Sequence[Operation]) -> No
             "shorten its properties, labels or descriptions"
         )
     if sum(sizes) + sum(len(key.encode()) for key in keys) > TRANSACTION_BYTES_MAX:
-        raise MetaLimitError(f"a meta transaction of {sum(sizes)} bytes; at most {TRANSACTION_BYTES_MAX} are stored")
+        raise MetaLimitError(f"a meta transaction of {sum(sizes)} bytes exceeds the limit of {TRANSACTION_BYTES_MAX}")

@@ -1,5 +1,5 @@
-"""The object store: immutable files under names that are taken once.
+"""The object store: immutable files under write-once keys.
 
-`store` is the port, `memory`, `posix` and `remote` are implementations, `cache` keeps what a remote store gave, `paths`
-alone knows names, `checksums` writes and reads what a manifest names.
+`store` defines the interface, which `memory`, `posix` and `remote` implement. `cache` is a disk cache for a remote
+store. `paths` builds and parses all keys. `checksums` writes and verifies the files that manifests list.
 """

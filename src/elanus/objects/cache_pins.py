@@ -1,7 +1,7 @@
-"""Copies of objects on a disk of limited size, lent to those who map them for long.
+"""The interface for pinning files in a size-limited disk cache.
 
-A file's name can go while it is mapped, its room on the disk cannot. So who maps a copy for longer than a call says
-when it begins and when it has let go of every mapping, and in between the copy is neither removed nor forgotten.
+A mapped file can be unlinked, but its disk space is not freed. So a user that maps a file for longer than one call pins
+it first and unpins it after dropping every mapping. A pinned file is not evicted and counts towards the limit.
 """
 
 from __future__ import annotations
@@ -13,18 +13,20 @@ from elanus.model.segment import FileRef
 
 @runtime_checkable
 class Lender(Protocol):
-    """An `ObjectStore` whose copies have a limit."""
+    """An `ObjectStore` with a size-limited cache whose files can be pinned."""
 
     @property
     def lent_bytes_max(self) -> int:
-        """How much may be lent at a time. Whoever borrows keeps to it."""
+        """Limit on the total size of pinned files. Callers must enforce it."""
         ...
 
     async def lend(self, file: FileRef) -> memoryview:
-        """The object, verified, as `ObjectStore.map` gives it; its copy stays until every borrower has called
-        `give_back`. CorruptedError; ObjectNotFoundError."""
+        """Verify and map the object, and pin its copy until a matching `give_back`.
+
+        Raises CorruptedError if it is damaged and ObjectNotFoundError if it is missing.
+        """
         ...
 
     def give_back(self, file: FileRef) -> None:
-        """One borrower views the copy no longer; after the last one it may make room for others."""
+        """Release one pin, after dropping its mapping. The copy can be evicted once no pin remains."""
         ...

@@ -1,7 +1,7 @@
-"""Proof, before a store is trusted, that a name in it is really taken once.
+"""A startup check that an object store really implements put-if-absent.
 
-Some stores ignore the condition of a conditional write, and some gateways look first and write then. On either, two
-owners of a log could both believe that they hold a slot, so such a store is refused.
+Some stores ignore the condition of a conditional write, and some gateways check and write non-atomically. On either,
+two owners of a WAL could both believe that they won a slot, so such a store is rejected.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ _CONTENT_BYTES: Final = 10_000
 
 
 class UnsafeStoreError(ElanusError):
-    """The object store takes a second write of different bytes under one name. Nothing was started."""
+    """The object store accepts a second write of different bytes under one key. Nothing was started."""
 
     code = 1001
     action = Action.UNSUPPORTED
 
 
 async def probe(store: ObjectStore, key: str) -> None:
-    """Let `WRITERS` put different bytes under a free key at once, and then one more.
+    """Race `WRITERS` puts of different bytes on an unused key, then put once more. Delete the key afterwards.
 
-    UnsafeStoreError unless exactly one succeeds and its bytes are what is stored. The key is deleted afterwards.
+    Raises UnsafeStoreError unless exactly one put succeeds and its bytes are the ones stored.
     """
     contents = [bytes([writer]) * _CONTENT_BYTES for writer in range(WRITERS)]
     outcomes = await asyncio.gather(*(store.put(key, content) for content in contents), return_exceptions=True)
@@ -35,13 +35,15 @@ async def probe(store: ObjectStore, key: str) -> None:
             raise outcome
     winners = [writer for writer, outcome in enumerate(outcomes) if outcome is None]
     if len(winners) != 1:
-        raise UnsafeStoreError(f"conditional writes do not work: {len(winners)} of {WRITERS} writers won one name")
+        raise UnsafeStoreError(
+            f"conditional writes do not work: {len(winners)} of {WRITERS} concurrent puts of one key succeeded"
+        )
     try:
         await store.put(key, b"second")
     except ObjectExistsError:
         pass
     else:
-        raise UnsafeStoreError("conditional writes do not work: a name was taken twice")
+        raise UnsafeStoreError("conditional writes do not work: an existing key was overwritten")
     if await store.get(key) != contents[winners[0]]:
-        raise UnsafeStoreError("conditional writes do not work: the loser's bytes are stored")
+        raise UnsafeStoreError("conditional writes do not work: the bytes of a rejected put were stored")
     await store.delete(key)

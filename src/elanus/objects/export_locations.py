@@ -1,7 +1,7 @@
-"""Places to which a server copies snapshots and from which it brings them, as clients name them.
+"""Resolves the locations that clients name for snapshot exports and restores.
 
-A place is a folder of the server's own store (`exports/films`, as files are named that are imported), or a URL that the
-operator allows, or one below it. Nothing else is ever opened.
+A location is a directory in the server's own object store (such as `exports/films`, named like import files), or a URL
+at or below one that the operator has allowed. Nothing else is ever opened.
 """
 
 from __future__ import annotations
@@ -17,59 +17,59 @@ from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.store import ObjectStore, is_key
 
-_NAMES: Final = "folders are made of letters, digits, '_' and '-'"
+_NAMES: Final = "directory names may contain only letters, digits, '_' and '-'"
 
 
 class OpenStore(Protocol):
-    """Opens the object store behind a URL. One that is only read need not be writable."""
+    """Opens the object store at a URL. Without `writes`, the store need not be writable."""
 
     def __call__(self, url: str, *, writes: bool) -> Awaitable[ObjectStore]: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A folder of an object store. `folder` ends with '/'; empty for all of it."""
+    """A directory of an object store. `folder` ends with '/', or is empty for the whole store."""
 
     objects: ObjectStore
     folder: str = ""
 
     def at(self, file: FileRef) -> FileRef:
-        """A file that has this name in the place, by its name in the store."""
+        """Convert a reference relative to this directory into one relative to the store."""
         return msgspec.structs.replace(file, key=self.folder + file.key) if self.folder else file
 
 
 class Places:
-    """See the module's head."""
+    """The allowlist of export locations."""
 
     def __init__(self, own: ObjectStore, allowed: Sequence[str], open_store: OpenStore) -> None:
-        """`allowed`: URLs."""
+        """Allow directories of the server's `own` store and everything at or below the `allowed` URLs."""
         self._own = own
         self._allowed = tuple(url.rstrip("/") for url in allowed)
         self._open_store = open_store
 
     def check(self, address: str) -> None:
-        """BadParameterError for an address that is no place."""
+        """Raise BadParameterError if the address is not an allowed location."""
         self._parts(address)
 
     async def open(self, address: str, *, writes: bool) -> Place:
-        """What is there. BadParameterError, and what opening a store may raise."""
+        """Open a location. Raises BadParameterError if it is not allowed, or the errors of opening its store."""
         url, folder = self._parts(address)
         return Place(await self._open_store(url, writes=writes) if url else self._own, folder)
 
     def _parts(self, address: str) -> tuple[str, str]:
-        """The URL that is allowed, empty for the store itself, and the folder below."""
+        """Split an address into the allowed URL (empty for the server's own store) and the directory below it."""
         if "://" not in address:
             folder = address.strip("/")
             if not folder or paths.imported(f"{folder}/x") is None:
-                raise BadParameterError(f"{address!r} is no folder of the server's store that may be used: {_NAMES}")
+                raise BadParameterError(f"{address!r} is not a usable directory of the server's object store: {_NAMES}")
             return "", f"{folder}/"
         for url in self._allowed:
             if f"{address}/".startswith(f"{url}/"):
                 folder = f"{address[len(url) :].strip('/')}/".lstrip("/")
                 if not is_key(f"{folder}x"):
-                    raise BadParameterError(f"{address!r} is no folder below {url}: {_NAMES}")
+                    raise BadParameterError(f"{address!r} is not a valid directory below {url}: {_NAMES}")
                 return url, folder
         raise BadParameterError(
-            f"{address!r} may not be used: the server's setting storage.places lists no such address. Folders of its "
-            "own store may be, such as exports/films"
+            f"{address!r} is not allowed: add it to the server's setting storage.places, or use a "
+            "directory of the server's own object store, such as exports/films"
         )

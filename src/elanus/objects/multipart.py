@@ -1,15 +1,15 @@
-"""Large objects over links that are cut: sent to S3 in parts, and named when they are whole.
+"""Multipart uploads to S3, for large objects over unreliable links.
 
-Theory. A request that is cut begins again, so over a link that is often cut a large one never ends. In parts, each a
-request of its own, only the part begins again. But an upload in parts takes its name whether that is free or not: S3
-could be asked not to, obstore does not ask. So it goes under a passing name, and is then copied, within the store, to
-its own: a copy that S3 makes whole or not at all, and only if the name is free.
+An interrupted request starts over, so on a flaky link a large put never finishes. In a multipart upload only the
+affected part starts over. But obstore completes a multipart upload unconditionally, although S3 supports a condition.
+So the object is uploaded under a temporary key and then copied to its real key on the server side. S3 makes that copy
+atomically, and only if the key is unused.
 
-That a store does refuse to copy to a taken name is tried before it is relied on: some that speak like S3 cannot copy
-so. Azure shows readers an empty object while it copies, so this is not for Azure.
+Some S3-compatible stores do not support conditional copies, so support is probed before it is relied on. Azure shows
+readers an empty object during a copy, so this is not used for Azure.
 
-What a crash leaves under a passing name is collected as spilled results are. Parts of an upload that never ended are
-hidden, and go by a rule of the bucket.
+Temporary keys left by a crash are garbage-collected like spilled results. The parts of an unfinished upload are
+invisible and must be removed by a lifecycle rule of the bucket.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ PART_BYTES: Final = 8 * MIB
 PARTS_AT_ONCE: Final = 4
 PART_RETRIES_MAX: Final = 10
 PASSING_MS: Final = 24 * 3600 * 1000
-"""So long a passing name is kept for an upload that may still be under way."""
+"""Lifetime of a temporary key, long enough for an upload in progress."""
 
 
 class CopiesUnsafeError(StorageError):
-    """The store copies to names that are taken, or not at all. Nothing was stored under the object's name."""
+    """The store cannot copy, or its copies overwrite existing keys. Nothing was stored under the object's key."""
 
 
 class PartsSender:
-    """Sends objects in parts through `store`, a store of obstore's that repeats each request by itself."""
+    """Makes multipart uploads through `store`, an obstore store that retries each request itself."""
 
     def __init__(self, runtime: Runtime, library: Any, store: Any) -> None:
         self._runtime = runtime
@@ -44,8 +44,10 @@ class PartsSender:
         self._proven = False
 
     async def send(self, content: Sequence[memoryview]) -> str:
-        """The passing name under which the buffers are stored, one after another. CopiesUnsafeError; errors of
-        obstore."""
+        """Upload the concatenated buffers and return their temporary key.
+
+        Raises CopiesUnsafeError or obstore's errors.
+        """
         if not self._proven:
             await self._prove()
         passing = self._passing_name()
@@ -54,12 +56,12 @@ class PartsSender:
         return passing
 
     async def forget(self, *names: str) -> None:
-        """Delete what stands under passing names. Where that fails it is collected in its time."""
+        """Delete temporary keys. If that fails, garbage collection removes them when they expire."""
         with suppress(self._library.exceptions.BaseError):
             await self._library.delete_async(self._store, names)
 
     async def _prove(self) -> None:
-        """Try to copy one small object over another."""
+        """Raise CopiesUnsafeError unless the store rejects a conditional copy onto an existing key."""
         names = [self._passing_name(), self._passing_name()]
         for name in names:
             await self._library.put_async(self._store, name, name.encode(), use_multipart=False)
@@ -68,9 +70,9 @@ class PartsSender:
         except self._library.exceptions.AlreadyExistsError:
             self._proven = True
         except self._library.exceptions.BaseError as error:
-            raise CopiesUnsafeError(f"the store does not copy: {str(error).splitlines()[0]}") from None
+            raise CopiesUnsafeError(f"the store does not support copies: {str(error).splitlines()[0]}") from None
         else:
-            raise CopiesUnsafeError("the store copies to names that are taken")
+            raise CopiesUnsafeError("the store's conditional copy overwrites existing keys")
         finally:
             await self.forget(*names)
 

@@ -43,7 +43,7 @@ from elanus.objects.store import (
 
 _TEMPORARY: Final = ".temporary"
 _NAMING: Final = "naming"
-"""Locked where names are taken by renaming; no writer's token."""
+"""Lock file for publishing by rename. The name cannot collide with a writer token."""
 _PLAIN_ENDING: Final = ".object"
 _COMPARE_BYTES: Final = 4 * MIB
 KNOWN_FOLDERS_MAX: Final = 65536
@@ -52,7 +52,7 @@ NAMING_ATTEMPTS_MAX: Final = 16
 
 
 _Keys = list[str]
-"""Inside the class `list` is a verb."""
+"""Alias needed because the method `list` shadows the builtin inside the class."""
 
 
 OnFailure = Callable[[StorageError], None]
@@ -61,10 +61,10 @@ OnFailure = Callable[[StorageError], None]
 async def open_posix(
     runtime: Runtime, root: str, on_failure: OnFailure | None = None, *, shared: bool = False
 ) -> PosixObjectStore:
-    """Open the store in folder `root` (absolute), which one process owns at a time. Removes leftover temporaries.
+    """Open the store in the absolute directory `root` and remove leftover temporary files.
 
-    `on_failure` hears once, on the event loop, that the store takes no more puts. `shared`: several processes of one
-    machine use the folder at once, so that temporaries may be in use and stay.
+    `on_failure` is called once, on the event loop, when the store starts rejecting puts. One process owns the directory
+    unless `shared` is set; temporary files may then be in use by other processes and are left alone.
     """
     store = PosixObjectStore(runtime, root, on_failure)
     await runtime.compute.run_io(store.prepare, shared)
@@ -72,7 +72,7 @@ async def open_posix(
 
 
 class PosixObjectStore:
-    """See the module's head. Made by `open_posix`."""
+    """An ObjectStore in a local directory. Create it with `open_posix`."""
 
     def __init__(self, runtime: Runtime, root: str, on_failure: OnFailure | None = None) -> None:
         check(root.startswith("/"), f"{root!r} is not an absolute path")
@@ -89,16 +89,15 @@ class PosixObjectStore:
         self._on_failure = on_failure
 
     def prepare(self, shared: bool) -> None:
-        """Create the folders and, unless others may be at work, remove what a crash left behind. Blocking."""
+        """Create the directories and, unless `shared`, remove temporary files left by a crash. Blocking."""
         self._is_sole_writer = not shared
         self._files.make_directory(self._temporary)
         self._files.sync_directory(self._root.rpartition("/")[0] or "/")
         for name in () if shared else self._files.list(self._temporary):
             self._files.remove(f"{self._temporary}/{name}")
 
-    # --- verbs ------------------------------------------------------------------------------------------------------
+    # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
-        """See ObjectStore."""
         try:
             await self._runtime.compute.run_io(self._put, key, data)
         except StorageError as error:
@@ -108,34 +107,27 @@ class PosixObjectStore:
             raise
 
     async def get(self, key: str) -> bytes:
-        """See ObjectStore."""
         return await self._runtime.compute.run_io(self._read, key, 0, None)
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        """See ObjectStore."""
         return await self._runtime.compute.run_io(self._read, key, offset, length)
 
     async def list(self, prefix: str) -> list[str]:
-        """See ObjectStore."""
         return await self._runtime.compute.run_io(self._list, prefix)
 
     async def delete(self, key: str) -> None:
-        """See ObjectStore."""
         await self._runtime.compute.run_io(self._delete, self._path(key))
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        """See ObjectStore."""
         return await self._runtime.compute.run_io(self._stat, key)
 
     async def map(self, key: str) -> memoryview:
-        """See ObjectStore."""
         return await self._runtime.compute.run_io(self._map, key)
 
     def local_path(self, key: str) -> str | None:
-        """See ObjectStore."""
         return self._path(key)
 
-    # --- blocking halves --------------------------------------------------------------------------------------------
+    # --- blocking implementations -----------------------------------------------------------------------------------
     def _put(self, key: str, data: Content) -> None:
         if self._failure is not None:
             raise StorageError(f"the object store takes no more writes: {self._failure}")
@@ -151,7 +143,7 @@ class PosixObjectStore:
             raise
 
     def _write_and_name(self, path: str, data: Content) -> bool:
-        """Whether the name was free. The content is durable, the name is not yet."""
+        """Write the file and return whether its name was unused. The content is then durable, the name not yet."""
         temporary = f"{self._temporary}/{self._runtime.random.token()}"
         try:
             file = self._files.create(temporary)
@@ -179,7 +171,7 @@ class PosixObjectStore:
         raise UnavailableError(f"the directory {folder} is removed whenever it is created")
 
     def _take_name(self, temporary: str, path: str) -> None:
-        """Name the file. FileExistsError when the name is taken."""
+        """Publish the temporary file under `path`. Raises FileExistsError if the name exists."""
         try:
             self._files.link(temporary, path)
         except NoHardLinksError:
@@ -189,7 +181,7 @@ class PosixObjectStore:
                 self._files.rename(temporary, path)
 
     def _same_bytes(self, path: str, data: Content) -> bool:
-        """Whether the file holds these bytes; a file that has just been deleted holds no bytes of ours."""
+        """Return whether the file holds exactly these bytes; False if it was just deleted."""
         try:
             if self._files.size(path) != size_of(data):
                 return False

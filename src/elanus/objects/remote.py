@@ -1,19 +1,18 @@
-"""ObjectStores across the network: S3 and what speaks like it, Azure Blob, Google Cloud Storage, through obstore.
+"""Remote ObjectStores through obstore: S3 and compatible stores, Azure Blob Storage and Google Cloud Storage.
 
-Theory. A put is one conditional request, "only if the name is free", of all the bytes. When its reply is lost, or says
-that the name is taken, what is stored under the name is read and compared: our bytes mean that an earlier attempt of
-ours was the one. So puts are repeated freely. A reply of "conflict" with nothing stored comes of two puts at once: try
-again. A large one that was cut is sent again in parts, where the store can do that safely (see `parts`).
+A put is a single conditional request (put-if-absent). If the reply is lost or says that the key exists, the stored
+object is compared with our bytes; a match means that an earlier attempt of ours succeeded. So puts are idempotent. A
+conflict with nothing stored comes from two concurrent puts and is retried. An interrupted large put is retried as a
+multipart upload if the store supports that safely (`multipart`).
 
-A read takes the bytes as they come and keeps them: a request that is cut, or brings nothing for too long, is followed
-by one for the rest, and as long as bytes come the call goes on.
+A read is resumable. If a request is interrupted or stalls, the next one asks for the remaining bytes, and the call
+continues as long as it makes progress.
 
-Time. That of a read begins anew with every piece that comes, so that a slow link is told from a dead one. Of a put only
-the end tells how it went: it has the time that its bytes take at the slowest pace, which is learnt (`_Pace`).
+A read's timeout restarts with every chunk received, which distinguishes a slow link from a dead one. A put reports no
+progress, so its timeout is the time that its bytes take at an adaptive minimum throughput (`_Pace`).
 
-Every reply is judged in `_judge`: missing, taken, refused for good, or trouble worth a retry.
-
-Requests in flight are bounded by `REQUESTS_MAX`; more wait for a turn.
+`_judge` classifies each error as a conflict, a permanent failure or a retryable failure. At most `REQUESTS_MAX`
+requests are in flight; the rest wait.
 """
 
 from __future__ import annotations
@@ -45,31 +44,30 @@ T = TypeVar("T")
 
 REQUESTS_MAX: Final = 128
 PUT_BYTES_MAX: Final = 5 * GIB
-"""What S3 takes in one request."""
+"""S3's size limit for a single request."""
 PARTS_FROM_BYTES: Final = 64 * MIB
-"""Smaller objects are sent whole, whatever the link does."""
+"""Smaller objects are never uploaded in parts."""
 READ_PIECE_BYTES: Final = 32 * KIB
-"""So much of an object has to come within the time of one request."""
+"""A read must receive this many bytes within one request timeout."""
 PACE_SPREAD: Final = 16
-"""Between the time that a put gets on the fastest link and on the slowest."""
+"""Ratio of a put's timeout on the slowest link to that on the fastest."""
 PUTS_SHARING: Final = 8
-"""So many large puts may come to share a link: the log's."""
+"""Expected number of large concurrent puts (those of the WAL) that may share the link."""
 REQUEST_S_MAX: Final = 7 * 24 * 3600.0
-"""For the library's own limit, which must not be the one that ends a request."""
+"""obstore's own request timeout, set so high that our timeouts always fire first."""
 _COMPARE_BYTES: Final = 4 * MIB
 _LIST_ENTRIES: Final = 1000
-"""What one request lists."""
+"""Keys per list request."""
 _BACKOFF_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 2.0
 _SCHEMES: Final = ("s3", "az", "gs")
 
 _Keys = list[str]
-"""Inside the class `list` is a verb."""
+"""Alias needed because the method `list` shadows the builtin inside the class."""
 
 
 class StoreRefusesError(StorageError):
-    """The store, or the way to it, is not as it was described: bucket, credentials or options are wrong. Trying again
-    does not help until somebody changes one of them."""
+    """The store is misconfigured: the bucket, credentials or options are wrong. Retrying will not help."""
 
 
 class MissingLibraryError(StoreRefusesError):
@@ -77,18 +75,20 @@ class MissingLibraryError(StoreRefusesError):
 
 
 class StoreTimeouts(msgspec.Struct, frozen=True, kw_only=True):
-    """How long to wait for a store."""
+    """Timeouts for a remote store."""
 
     attempt_s: float = 5.0
-    """Without a byte."""
+    """Timeout for a request that receives no bytes."""
     bytes_per_s_min: float = 0.5 * MIB
-    """A put of n bytes has n / this more seconds on a fast link, and up to `PACE_SPREAD` times as long on others."""
+    """A put of n bytes gets n / this many extra seconds on a fast link, and up to `PACE_SPREAD` times that on slow
+    ones.
+    """
     calls_s: float = 30.0
-    """All attempts of one call without progress; the last one begun is waited for."""
+    """Retry deadline for a call that makes no progress. An attempt that has started is allowed to finish."""
 
 
 class Location(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a store is. `options`, by obstore's names, add to what the usual environment variables say."""
+    """The address of a remote store. `options` use obstore's names and supplement the usual environment variables."""
 
     scheme: str
     bucket: str
@@ -97,9 +97,12 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Pace:
-    """The slowest at which a put may go. Those under way share the link, and nobody knows how wide it is. To give a put
-    up too early is the worse mistake: its bytes go on their way and hold up the next. So the pace begins slow, rises
-    with puts that arrive, and is halved when some ran out of time, once for all that were under way together."""
+    """Adaptive estimate of the minimum throughput of a put, from which put timeouts are computed.
+
+    Concurrent puts share a link of unknown bandwidth. Timing out too early is the worse mistake, because the abandoned
+    bytes stay in flight and delay the retry. So the estimate starts low, rises with completed puts, and is halved after
+    a timeout, once for all puts that were in flight together.
+    """
 
     def __init__(self, bytes_per_s_max: float) -> None:
         self._most = bytes_per_s_max
@@ -107,41 +110,41 @@ class _Pace:
         self._halved_s = 0.0
 
     def missed(self, began_s: float, now_s: float) -> None:
-        """A put ran out of time."""
+        """Record that a put timed out."""
         if began_s >= self._halved_s:
             self.bytes_per_s = max(self.bytes_per_s / 2, self._most / PACE_SPREAD)
             self._halved_s = now_s
 
     def arrived(self, size: int, took_s: float) -> None:
-        """A put took so long; soon it may have to share the link."""
+        """Record a completed put, allowing for a link that may soon be shared."""
         if took_s > 0:
             self.bytes_per_s = min(self._most, max(self.bytes_per_s, size / took_s / PUTS_SHARING))
 
 
 class _Received:
-    """What has come of the bytes [place, stop) of an object; `place` moves on with them. `stop` None: to its end."""
+    """State of a resumable read of the bytes [place, stop). `place` advances; `stop` is None for the object's end."""
 
     def __init__(self, place: int, stop: int | None) -> None:
         self.place = place
         self.stop = stop
         self.pieces: list[bytes] = []
         self.tag: str | None = None
-        """Of the content that the pieces are from."""
+        """ETag of the content that the chunks came from."""
 
     def options(self) -> dict[str, Any]:
-        """What to ask for next, in obstore's words."""
+        """Return the obstore options that request the remaining bytes."""
         options: dict[str, Any] = {}
         if self.stop is not None:
             options["range"] = (self.place, self.stop)
         elif self.place:
             options["range"] = {"offset": self.place}
-        if self.pieces and self.tag and not self.tag.startswith("W/"):  # a weak tag matches nothing
+        if self.pieces and self.tag and not self.tag.startswith("W/"):  # a weak ETag never matches
             options["if_match"] = self.tag
         return options
 
 
 class RemoteObjectStore:
-    """See the module's head. Made by `open_remote`."""
+    """An ObjectStore on S3, Azure Blob Storage or Google Cloud Storage. Create it with `open_remote`."""
 
     def __init__(self, runtime: Runtime, location: Location, patience: StoreTimeouts) -> None:
         self._runtime = runtime
@@ -153,13 +156,12 @@ class RemoteObjectStore:
         self._turns = asyncio.Semaphore(REQUESTS_MAX)
         self._pace = _Pace(patience.bytes_per_s_min)
 
-    # --- verbs ------------------------------------------------------------------------------------------------------
+    # --- operations -------------------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
-        """See ObjectStore."""
         check_key(key)
         size = size_of(data)
         if size > PUT_BYTES_MAX:
-            raise StorageError(f"object {key} of {size} bytes; a remote store takes {PUT_BYTES_MAX}")
+            raise StorageError(f"object {key} has {size} bytes; the limit for a remote store is {PUT_BYTES_MAX}")
         parts = list(buffers(data))
         content = parts[0] if len(parts) == 1 else parts
 
@@ -200,8 +202,10 @@ class RemoteObjectStore:
             await self._runtime.clock.sleep(pauses.next_s())
 
     def _in_parts(self, key: str, parts: Sequence[memoryview], size: int) -> Callable[[], Awaitable[None]] | None:
-        """How to put the object in parts; None where it is sent whole. The names of the log are contested, so they rest
-        on nothing but what was probed."""
+        """Return a function that attempts a multipart upload, or None if the object must be sent whole.
+
+        Writers race for WAL keys, so those rely only on the conditional put that was probed at startup.
+        """
         if self._location.scheme != "s3" or size < PARTS_FROM_BYTES or key.startswith(paths.LOG_PREFIX):
             return None
         passing = ""
@@ -209,7 +213,7 @@ class RemoteObjectStore:
         async def attempt() -> None:
             nonlocal passing
             if self._sender is None:
-                # They share the link.
+                # The concurrent parts share the link.
                 part_s = self._patience.attempt_s + PARTS_AT_ONCE * PART_BYTES / self._patience.bytes_per_s_min
                 self._sender = PartsSender(self._runtime, *connect_library(self._location, repeats_after_s=part_s))
             passing = passing or await self._sender.send(parts)
@@ -223,24 +227,22 @@ class RemoteObjectStore:
         return attempt
 
     async def get(self, key: str) -> bytes:
-        """See ObjectStore."""
         check_key(key)
         return await self._read(key, _Received(0, None))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        """See ObjectStore."""
         check_key(key)
         if length > 0:
             try:
                 return await self._read(key, _Received(offset, offset + length))
             except _RangeError:
-                pass  # nothing there, or not even the object
+                pass  # the range is past the end, or the object is missing
         if await self.stat(key) is None:
             raise ObjectNotFoundError(f"object {key} not found")
         return b""
 
     async def list(self, prefix: str) -> _Keys:
-        """See ObjectStore. Costs a request per thousand keys in the prefix's folder."""
+        """List the keys with `prefix`. Costs one request per thousand keys in the prefix's directory."""
         folder, what = prefix.rpartition("/")[0], f"the list of {prefix}"
 
         async def attempt() -> _Keys:
@@ -253,7 +255,6 @@ class RemoteObjectStore:
         return await self._repeat(what, attempt)
 
     async def delete(self, key: str) -> None:
-        """See ObjectStore."""
 
         check_key(key)
 
@@ -266,7 +267,6 @@ class RemoteObjectStore:
             return
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        """See ObjectStore."""
 
         check_key(key)
 
@@ -280,17 +280,16 @@ class RemoteObjectStore:
             return None
 
     async def map(self, key: str) -> memoryview:
-        """See ObjectStore. In memory: see `objects.cache` for files."""
+        """Download the object into memory. `objects.cache` provides mapped files."""
         return memoryview(await self.get(key))
 
     def local_path(self, key: str) -> str | None:
-        """See ObjectStore."""
         check_key(key)
         return None
 
     # --- calls ------------------------------------------------------------------------------------------------------
     async def _read(self, key: str, received: _Received) -> bytes:
-        """The bytes asked for, in as many requests as it takes."""
+        """Read the requested bytes, resuming as often as needed."""
 
         async def attempt() -> None:
             options = received.options()
@@ -300,7 +299,7 @@ class RemoteObjectStore:
             while received.place < found.range[1]:
                 piece = await self._in_time(key, _next(pieces))
                 if not piece:
-                    raise _Trouble(f"{self._name}: {key} was cut at byte {received.place}")
+                    raise _Trouble(f"{self._name}: the download of {key} was interrupted at byte {received.place}")
                 received.pieces.append(piece)
                 received.place += len(piece)
 
@@ -308,9 +307,10 @@ class RemoteObjectStore:
         return b"".join(received.pieces)
 
     async def _repeat(self, key: str, attempt: Callable[[], Awaitable[T]], place: Callable[[], int] = lambda: 0) -> T:
-        """A call that changes nothing when done twice. StorageError when the store does not answer in time.
+        """Retry an idempotent call. Raises StorageError at the retry deadline.
 
-        An attempt that moved `place` on has earned the next one all patience anew."""
+        An attempt that advances `place` restarts the deadline.
+        """
         clock, calls_s = self._runtime.clock, self._patience.calls_s
         pauses = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
         deadline_s, reached = clock.monotonic_s() + calls_s, place()
@@ -328,7 +328,7 @@ class RemoteObjectStore:
             await self._runtime.clock.sleep(pauses.next_s())
 
     async def _call(self, key: str, attempt: Callable[[], Awaitable[T]]) -> T:
-        """One attempt. ObjectNotFoundError, ObjectExistsError, StorageError; `_Trouble`: worth another."""
+        """Make one attempt. Raises ObjectNotFoundError, ObjectExistsError, StorageError, or `_Trouble` if retryable."""
         async with self._turns:
             try:
                 return await attempt()
@@ -338,7 +338,7 @@ class RemoteObjectStore:
                 raise self._judge(key, error) from None
 
     async def _in_time(self, key: str, answer: Awaitable[T], size: int = 0) -> T:
-        """What the store answers, or the next piece of it, to a request that sends so many bytes. `_TimeOut`."""
+        """Await a response, or its next chunk, to a request that sends `size` bytes. Raises `_TimeOut`."""
         limit_s = self._patience.attempt_s + size / self._pace.bytes_per_s
 
         async def wait() -> T:
@@ -363,7 +363,7 @@ class RemoteObjectStore:
         return _Trouble(f"{self._name}: {words}")
 
     async def _holds(self, key: str, parts: Sequence[memoryview], size: int) -> bool | None:
-        """Whether the object holds these bytes; None when there is no such object (any more, or yet)."""
+        """Return whether the object holds exactly these bytes, or None if it does not exist."""
         found = await self.stat(key)
         if found is None or found.size_bytes != size:
             return None if found is None else False
@@ -381,7 +381,7 @@ class RemoteObjectStore:
 
 
 async def _next(stream: Any) -> Any:
-    """What comes next in a stream; None at its end."""
+    """Return the next item of a stream, or None at its end."""
     try:
         return await stream.__anext__()
     except StopAsyncIteration:
@@ -389,25 +389,31 @@ async def _next(stream: Any) -> Any:
 
 
 class _Trouble(StorageError):
-    """The store or the way to it is in trouble: the call may or may not have been done; try again."""
+    """A transient store or network failure. The call may or may not have taken effect, and can be retried."""
 
 
 class _TimeOut(_Trouble):
-    """No answer came in time."""
+    """The request timed out."""
 
 
 class _RangeError(StorageError):
-    """The range asked for begins at or beyond the object's end."""
+    """The requested range starts at or beyond the end of the object."""
 
 
 async def open_remote(runtime: Runtime, location: Location, patience: StoreTimeouts | None = None) -> RemoteObjectStore:
-    """Connect. MissingLibraryError; StoreRefusesError: scheme or options are wrong. See `objects.probe` for trust."""
+    """Create a remote store. Verify it with `conditional_put_check` before trusting it.
+
+    Raises MissingLibraryError if obstore is not installed, and StoreRefusesError if the scheme or options are wrong.
+    """
     return RemoteObjectStore(runtime, location, patience or StoreTimeouts())
 
 
 def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tuple[Any, Any]:
-    """obstore and its store. Time limits, retries and their pauses are ours, but for uploads in parts: there a request
-    is repeated that takes longer than `repeats_after_s`."""
+    """Return the obstore module and a store for the location.
+
+    obstore's timeouts and retries are disabled in favour of ours. Multipart uploads are the exception: with
+    `repeats_after_s`, obstore retries any request that takes longer than that.
+    """
     try:
         import obstore
         import obstore.store as stores
@@ -417,7 +423,7 @@ def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tupl
         ) from None
     classes = {"s3": stores.S3Store, "az": stores.AzureStore, "gs": stores.GCSStore}
     if location.scheme not in classes:
-        raise StoreRefusesError(f"no object store is known by {location.scheme}://; there are {', '.join(_SCHEMES)}")
+        raise StoreRefusesError(f"unknown object store scheme {location.scheme}://; use one of {', '.join(_SCHEMES)}")
     options = dict(location.options)
     client = {"timeout": timedelta(seconds=repeats_after_s or REQUEST_S_MAX), "connect_timeout": timedelta(seconds=3)}
     client |= options.pop("client", {})
@@ -446,8 +452,10 @@ def connect_library(location: Location, *, repeats_after_s: float = 0.0) -> tupl
 
 
 def _connect_s3(connect: Callable[..., Any], options: dict[str, Any]) -> Any:
-    """With the endpoint of the options before any that the environment names: obstore has a name of its own for that
-    from 0.11 on, where AWS_ENDPOINT_URL_S3 comes before `endpoint`."""
+    """Connect to S3 so that an endpoint in the options overrides one in the environment.
+
+    Since obstore 0.11, AWS_ENDPOINT_URL_S3 takes precedence over `endpoint`, so the option of that name is set instead.
+    """
     from obstore.exceptions import UnknownConfigurationKeyError
 
     if "endpoint" in options:
@@ -455,5 +463,5 @@ def _connect_s3(connect: Callable[..., Any], options: dict[str, Any]) -> Any:
         try:
             return connect(aws_endpoint_url_s3=options["endpoint"], **others)
         except UnknownConfigurationKeyError:
-            pass  # an older one
+            pass  # obstore before 0.11
     return connect(**options)

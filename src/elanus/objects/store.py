@@ -1,15 +1,15 @@
-"""The ObjectStore port: immutable objects under names that are taken once.
+"""The ObjectStore interface: immutable objects under write-once keys.
 
-Invariants of every implementation, checked by `testing.conformance_objects`:
+Every implementation has these invariants, which `testing.conformance.objects` checks:
 
-- A key, once put, has one content until it is deleted; there is no overwriting put. Of several writers of different
-  bytes under one key exactly one succeeds.
-- `put` returns when object and name are durable; no reader ever sees a part of an object.
-- A `get`, `stat` or `list` begun after a `put` or `delete` has returned sees its effect.
+- A key keeps its content until it is deleted; a put never overwrites. Of several writers of different bytes under one
+  key, exactly one succeeds.
+- `put` is atomic, and returns once the object and its name are durable.
+- A `get`, `stat` or `list` that starts after a `put` or `delete` has returned sees its effect.
 
-A key is components joined by '/'. The last one names the object, the others are folders. Components are made of
-letters, digits and `._-`; folders have no dot, and no component starts with one. No object is named as a folder of
-others is, since some stores list nothing below an object.
+A key consists of components joined by '/'. The last one names the object and the others are directories. Components
+contain letters, digits and `._-`. Directories contain no dot, and no component starts with one. An object's key must
+not also be a directory, because some stores list nothing below an object.
 """
 
 from __future__ import annotations
@@ -25,98 +25,105 @@ from elanus.base.errors import Action, ElanusError, InvariantError
 
 Buffer = bytes | bytearray | memoryview
 Content = Buffer | Sequence[Buffer]
-"""One buffer, or several that are stored one after another without joining them in memory."""
+"""One buffer, or several that are stored back to back without joining them in memory."""
 
 KEY_LENGTH_MAX: Final = 1024
 KEYS_KEPT_MAX: Final = 4096
-"""Keys that are known to be well-formed."""
+"""Size of the cache of key validation results."""
 _KEY: Final = re.compile(r"(?:[A-Za-z0-9_-]+/)*[A-Za-z0-9_-][A-Za-z0-9._-]*")
 
 
 class ObjectNotFoundError(ElanusError):
-    """No object has that key. It never had, or it was deleted: a reader fetches the newest view and tries again."""
+    """The object does not exist. If it was deleted, the reader should fetch the newest view and retry."""
 
     code = 1000
     action = Action.ELSEWHERE
 
 
 class ObjectExistsError(ElanusError):
-    """The key is taken by other bytes; nothing was written. Somebody else was first."""
+    """Another writer already stored different bytes under the key. Nothing was written."""
 
     code = 1001
     action = Action.FENCED
 
 
 class ObjectInfo(msgspec.Struct, frozen=True):
-    """Key and length in bytes."""
+    """An object's key and size."""
 
     key: str
     size_bytes: int
 
 
 class ObjectStore(Protocol):
-    """See the module's head. All verbs may raise StorageError; a `put` that does may or may not have happened."""
+    """A store of immutable objects with the invariants listed in the module docstring.
+
+    Any method may raise StorageError. A `put` that does may or may not have taken effect.
+    """
 
     async def put(self, key: str, data: Content) -> None:
-        """Store `data` under a free key. On return object and name survive power loss.
+        """Store `data` if the key is unused. On return, the object and its name survive power loss.
 
-        The same bytes under the key already: success, so that a put may be repeated. Other bytes: ObjectExistsError.
-        DiskFullError: nothing was written.
+        Idempotent: it also succeeds if the key already holds the same bytes. Raises ObjectExistsError if it holds other
+        bytes. After DiskFullError nothing was written.
         """
         ...
 
     async def get(self, key: str) -> bytes:
-        """The whole object. ObjectNotFoundError."""
+        """Return the whole object. Raises ObjectNotFoundError if it does not exist."""
         ...
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        """Bytes [offset, offset + length), shorter at the object's end. ObjectNotFoundError."""
+        """Return the bytes [offset, offset + length), or fewer at the object's end. Raises ObjectNotFoundError."""
         ...
 
     async def list(self, prefix: str) -> list[str]:
-        """All keys that start with `prefix`, sorted."""
+        """Return all keys that start with `prefix`, sorted."""
         ...
 
     async def delete(self, key: str) -> None:
-        """Remove the object; a missing one is fine. Power loss may bring it back."""
+        """Remove the object if it exists. The deletion may not survive power loss."""
         ...
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        """Key and length; None when there is no such object."""
+        """Return the object's key and size, or None if it does not exist."""
         ...
 
     async def map(self, key: str) -> memoryview:
-        """The whole object as read-only memory, of a local file where there is one; lives as long as it is referred to,
-        also after `delete`. ObjectNotFoundError."""
+        """Return the whole object as read-only memory, mapped from a local file if there is one.
+
+        The memory stays valid while it is referenced, even after `delete`. Raises ObjectNotFoundError.
+        """
         ...
 
     def local_path(self, key: str) -> str | None:
-        """Path of the local file that holds exactly the object, for libraries that map files themselves; None when the
-        object is not a local file. The file is read only. Says nothing about whether the object exists."""
+        """Return the path of the object's local file, or None, for libraries that map files themselves.
+
+        The file holds exactly the object and must not be modified. A path does not imply that the object exists.
+        """
         ...
 
 
 def check_key(key: str) -> None:
-    """A malformed key is a fault of ours."""
+    """Raise InvariantError if the key is malformed."""
     if not is_key(key):
         raise InvariantError(f"malformed object key {key!r}")
 
 
 @lru_cache(maxsize=KEYS_KEPT_MAX)
 def is_key(key: str) -> bool:
-    """Whether an object can have that key."""
+    """Return whether the key is well-formed."""
     return len(key) <= KEY_LENGTH_MAX and _KEY.fullmatch(key) is not None
 
 
 def buffers(data: Content) -> Iterator[memoryview]:
-    """The bytes of `data`, buffer by buffer, without copies."""
+    """Yield a byte view of each buffer of `data`, without copying."""
     for part in (data,) if isinstance(data, bytes | bytearray | memoryview) else data:
         view = memoryview(part)
         yield view if view.format == "B" and view.ndim == 1 else view.cast("B")
 
 
 def size_of(data: Content) -> int:
-    """Length in bytes of all buffers together."""
+    """Return the total size of the buffers in bytes."""
     if isinstance(data, bytes):
         return len(data)
     return sum(view.nbytes for view in buffers(data))

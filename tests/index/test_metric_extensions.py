@@ -150,7 +150,7 @@ def test_the_suite_rejects(installed: Path, name: str, message: str) -> None:
         ("COARSE", "UPSIDE", FIELD, "index type COARSE does not know it"),
         ("BIN_FLAT", "MANHATTAN", BITS, "metric type MANHATTAN compares dense vectors, not BinaryVector"),
         ("FLAT", "MISSING", FIELD, "metric type MISSING: nowhere:Nothing cannot be loaded: No module named 'nowhere'"),
-        ("FLAT", "HOLLOW", FIELD, "metric type HOLLOW: Hollow is no metric of that name"),
+        ("FLAT", "HOLLOW", FIELD, "metric type HOLLOW: Hollow does not implement a metric of that name"),
         ("FLAT", "ABSENT", FIELD, "float vector index does not support metric type: ABSENT"),
     ],
 )
@@ -181,7 +181,7 @@ def test_a_fault_in_a_metric_is_told_as_its_own(installed: Path) -> None:
 
 
 def test_a_metric_that_nobody_brings_is_refused() -> None:
-    with pytest.raises(ElanusError, match="metric type GONE is not known, and no installed package brings it"):
+    with pytest.raises(ElanusError, match="metric type GONE is not known, and no installed package provides it"):
         Metric("GONE")
 
 

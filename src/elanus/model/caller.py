@@ -1,4 +1,4 @@
-"""Whoever sent a request."""
+"""The identity and connection context of a request's sender."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ import msgspec
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):
-    """Made from the headers at the edge and carried with the request.
+    """Built from the headers at the RPC boundary and passed along with the request.
 
-    `database`: the connection's own, for requests that name none. `authorization`: as sent; it stays out of every text.
-    `certificate`: the subject of a client certificate that was verified. `deadline_s`: by the monotonic clock."""
+    `database` is the connection's default, for requests that name none. `authorization` is the raw header and must
+    never appear in logs or messages. `certificate` is the subject of a verified client certificate. `deadline_s` is on
+    the monotonic clock.
+    """
 
     database: str = ""
     authorization: str = ""

@@ -1,6 +1,6 @@
-"""Function chains: the steps by which a client changes the scores and the order of hits, one after another.
+"""Function chains: client-specified steps that rescore and reorder hits in sequence.
 
-A step reads and writes columns by name: `$score`, `$id`, a field, or what an earlier step has written.
+A step reads and writes columns by name: `$score`, `$id`, a field, or the output of an earlier step.
 """
 
 from __future__ import annotations
@@ -14,8 +14,7 @@ KEY: Final = "$id"
 
 
 class Combine(msgspec.Struct, frozen=True):
-    """Of several numbers the `sum`, `multiply`, `max`, `min`, `avg`, or the sum `weighted` by `weights`; NULL where one
-    of them is."""
+    """Combines numeric columns by `sum`, `multiply`, `max`, `min`, `avg` or `weighted` sum; NULL if any input is NULL."""
 
     inputs: tuple[str, ...]
     mode: str = "sum"
@@ -23,7 +22,7 @@ class Combine(msgspec.Struct, frozen=True):
 
 
 class Fall(msgspec.Struct, frozen=True, kw_only=True):
-    """A factor that falls with the distance of a number from `origin`, as `functions.rankers.Decay` has it."""
+    """A decay factor that falls with a value's distance from `origin`; see `functions.rankers.Decay`."""
 
     input: str
     shape: str
@@ -34,15 +33,14 @@ class Fall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RoundTo(msgspec.Struct, frozen=True):
-    """A number with so many decimals; halves go up."""
+    """Rounds a column to `decimals` places, half up."""
 
     input: str
     decimals: int
 
 
 class Judge(msgspec.Struct, frozen=True):
-    """What a model says of how well a text answers the query. `queries`: the text of each query of the search;
-    `params`: which model."""
+    """A rerank model's relevance score for a text. `queries` has each query's text; `params` selects the model."""
 
     input: str
     queries: tuple[str, ...]
@@ -53,14 +51,14 @@ Expression: TypeAlias = Combine | Fall | RoundTo | Judge
 
 
 class Map(msgspec.Struct, frozen=True):
-    """Writes a column."""
+    """A step that writes an expression's result to the column `output`."""
 
     output: str
     expression: Combine | Fall | RoundTo | Judge
 
 
 class Sort(msgspec.Struct, frozen=True):
-    """Puts each query's hits in the order of a column, and where they are equal of `then` (empty: as they are)."""
+    """A step that sorts each query's hits by `column`, breaking ties by `then` (if empty, the sort is stable)."""
 
     column: str
     descending: bool = True
@@ -68,19 +66,19 @@ class Sort(msgspec.Struct, frozen=True):
 
 
 class Limit(msgspec.Struct, frozen=True):
-    """Keeps the hits of each query at [offset, offset + limit)."""
+    """A step that keeps each query's hits in [offset, offset + limit)."""
 
     limit: int
     offset: int = 0
 
 
 class Chain(msgspec.Struct, frozen=True):
-    """The steps, and the ids of the fields that they name."""
+    """The steps of a chain, and the ids of the fields they reference."""
 
     steps: tuple[Map | Sort | Limit, ...]
     field_ids: dict[str, int] = {}
 
     @property
     def writes_score(self) -> bool:
-        """Whether the hits get new scores, of which larger ones are better."""
+        """Whether the chain replaces the scores. For the new scores, larger is better."""
         return any(isinstance(step, Map) and step.output == SCORE for step in self.steps)

@@ -1,8 +1,8 @@
-"""Log channels and positions.
+"""WAL channels, log positions and the key routing hash.
 
-A pchannel is one physical log; a vchannel is one shard of one collection, carried by a pchannel. A position names a
-record for ever, on every kind of log: the term of its writer, the sequence of its batch in that term, and its offset in
-the batch. Positions compare in log order.
+A pchannel is one physical log. A vchannel is one shard of one collection, carried by a pchannel. A position identifies
+a record permanently, on every WAL backend: the writer's term, the batch's sequence number in that term, and the
+record's offset in the batch. Positions compare in log order.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _WORD: Final = 0xFFFFFFFF
 
 
 class Position(NamedTuple):
-    """Where a record stands in its pchannel."""
+    """The position of a record in its pchannel."""
 
     term: int
     sequence: int
@@ -29,32 +29,34 @@ class Position(NamedTuple):
 
 
 ORIGIN: Final = Position(0, 0, 0)
-"""Before every record."""
+"""The position before all records."""
 
 
 def pchannel_name(number: int) -> str:
-    """Name of the physical log of that number."""
     return f"elanus-dml_{number}"
 
 
 def vchannel_name(pchannel: str, collection_id: int, shard: int) -> str:
-    """Name of a shard of a collection, in Milvus's form."""
+    """Return the name of a collection's shard, in Milvus's format."""
     return f"{pchannel}_{collection_id}v{shard}"
 
 
 def control_channel(pchannel: str) -> str:
-    """The vchannel of what concerns no shard, in Milvus's form."""
+    """Return the name of the vchannel for records that belong to no shard, in Milvus's format."""
     return f"{pchannel}_vcchan"
 
 
 def pchannel_of(vchannel: str) -> str:
-    """The physical log that carries a vchannel."""
+    """Return the pchannel that carries a vchannel."""
     return vchannel.rsplit("_", 1)[0]
 
 
 def hash_keys(keys: npt.NDArray[np.int64] | pa.Array) -> npt.NDArray[np.uint32]:
-    """Milvus's routing hash: murmur3 (32 bit, seed 0) of the 8 little-endian bytes of an integer key, CRC-32 (IEEE) of
-    the first 100 bytes of a string key. Shape (n,), uint32. Few keys are taken singly."""
+    """Return Milvus's routing hash of each key, as uint32 of shape (n,). Small inputs are hashed one by one.
+
+    An integer key uses murmur3 (32 bit, seed 0) of its 8 little-endian bytes; a string key uses CRC-32 (IEEE) of its
+    first 100 bytes.
+    """
     if not isinstance(keys, np.ndarray):
         return _crc32(keys)
     if len(keys) <= _FEW_INTEGERS:
@@ -65,7 +67,7 @@ def hash_keys(keys: npt.NDArray[np.int64] | pa.Array) -> npt.NDArray[np.uint32]:
 
 
 def _murmur3(low: Any, high: Any) -> Any:
-    """Of keys by their halves: two numbers, or two arrays of uint32."""
+    """Hash 64-bit keys given as low and high words: two ints or two uint32 arrays."""
     state: Any = 0
     for word in (low, high):
         block = word * 0xCC9E2D51 & _WORD
@@ -88,7 +90,7 @@ _CRC_TABLE: Final = _crc_table()
 
 
 def _crc32(keys: pa.Array) -> npt.NDArray[np.uint32]:
-    """One table step per byte column: at most 100 vector operations for any number of strings."""
+    """Compute CRC-32 one byte position at a time: at most 100 vectorized steps for any number of strings."""
     if len(keys) <= _FEW_KEYS:
         return np.array([zlib.crc32(key.encode()[:_CRC_PREFIX_BYTES]) for key in keys.to_pylist()], np.uint32)
     offsets = np.asarray(keys.cast(pa.large_binary()).view(pa.large_binary()).buffers()[1]).view("<i8")

@@ -1,12 +1,11 @@
-"""Columns: the one shape of row data between decode and encode.
+"""Columns: the only representation of row data between request decoding and response encoding.
 
 A `Column` is `values` plus an optional `valid` mask. `values` is a NumPy array (bool, int8..int64, float32, float64,
-uint64; two-dimensional for dense vectors) or an Arrow array without nulls (large_string for VARCHAR, large_binary for
-JSON, GEOMETRY, sparse rows and lists of vectors, large_list for ARRAY). Where `valid` is False the value is a filler of
-the type.
-A `Batch` is several columns of equal length, by field id.
+uint64; two-dimensional for dense vectors) or an Arrow array without nulls (large_string for VARCHAR; large_binary for
+JSON, GEOMETRY, sparse vectors and vector arrays; large_list for ARRAY). Where `valid` is False, the value is a
+placeholder of the same type. A `Batch` maps field ids to columns of equal length.
 
-Nothing is ever written through a Column: arrays handed to it are immutable from then on.
+Columns are immutable: an array must not be modified once it is passed to a `Column`.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ Values: TypeAlias = "npt.NDArray[Any] | pa.Array"
 TAKEN_ROWS: Final = 4096
 """Rows that `take_across` copies at once."""
 STREAMED: Final = pa.ipc.IpcWriteOptions()
-"""How streams of columns are written: Arrow's own way, without a look into the environment at each."""
+"""Arrow's default IPC options, created once so that each write does not consult the environment."""
 Mask: TypeAlias = npt.NDArray[np.bool_]
 Rows: TypeAlias = npt.NDArray[np.int64]
 
@@ -45,12 +44,14 @@ NUMPY_DTYPES: Mapping[DataType, str] = {
     DataType.INT8_VECTOR: "<i1",
     DataType.BINARY_VECTOR: "<u1",
 }
-"""NumPy dtype of the types that live in NumPy (dense vectors as (rows, width))."""
+"""The dtype of each type that is stored in NumPy. Dense vectors have shape (rows, width)."""
 
 
 def as_stored(floats: npt.NDArray[np.float32], data_type: DataType) -> npt.NDArray[Any]:
-    """Numbers of float vectors as a field of that type stores them: the nearest there is, ties to even. What is too
-    large for it becomes infinite; NaN stays NaN."""
+    """Convert float vectors to the storage dtype of `data_type`, rounding to nearest even.
+
+    Overflow becomes infinity; NaN stays NaN.
+    """
     if data_type is not DataType.BFLOAT16_VECTOR:
         with np.errstate(over="ignore"):
             return floats.astype(NUMPY_DTYPES[data_type], copy=False)
@@ -58,14 +59,14 @@ def as_stored(floats: npt.NDArray[np.float32], data_type: DataType) -> npt.NDArr
 
 
 def to_bfloat16(floats: npt.NDArray[np.float32]) -> npt.NDArray[np.uint16]:
-    """The same for bfloat16 alone, whose bits NumPy knows as integers."""
+    """Convert to bfloat16 like `as_stored`. NumPy has no such dtype, so the result holds the raw bits."""
     bits = np.ascontiguousarray(floats, "<f4").view("<u4")
     upper = ((bits + 0x7FFF + ((bits >> 16) & 1)) >> 16).astype("<u2")
     return np.where(np.isnan(floats), np.uint16(0x7FC0), upper)
 
 
 def arrow_type(data_type: DataType, element_type: DataType = DataType.NONE) -> pa.DataType:
-    """Arrow type of the types that live in Arrow, and of ARRAY elements."""
+    """Return the Arrow type of a type that is stored in Arrow, or of an ARRAY element."""
     match data_type:
         case DataType.VARCHAR | DataType.TEXT | DataType.STRING:
             return pa.large_string()
@@ -80,7 +81,7 @@ def arrow_type(data_type: DataType, element_type: DataType = DataType.NONE) -> p
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """Values of one field for some rows; `valid` is None when every row has a value."""
+    """The values of one field for a set of rows; `valid` is None if there are no nulls."""
 
     values: Values
     valid: Mask | None = None
@@ -89,15 +90,15 @@ class Column:
         return len(self.values)
 
     def take(self, rows: Rows) -> Column:
-        """The rows at these indexes, in this order."""
-        # Of two dimensions `np.take` copies row by row, three times as fast as an index.
+        """Return the rows at these indexes, in this order."""
+        # For 2-D arrays `np.take` copies whole rows, three times as fast as fancy indexing.
         values = (
             self.values.take(rows, axis=0) if isinstance(self.values, np.ndarray) else self.values.take(pa.array(rows))
         )
         return Column(values, None if self.valid is None else self.valid[rows])
 
     def slice(self, start: int, stop: int) -> Column:
-        """Rows [start, stop), without a copy."""
+        """Return rows [start, stop) without copying."""
         values = self.values[start:stop]
         return Column(values, None if self.valid is None else self.valid[start:stop])
 
@@ -108,7 +109,7 @@ class Column:
 
 
 def concatenate(columns: Sequence[Column]) -> Column:
-    """One column after another; at least one."""
+    """Concatenate one or more columns."""
     if len(columns) == 1:
         return columns[0]
     valid = None
@@ -123,8 +124,10 @@ def concatenate(columns: Sequence[Column]) -> Column:
 
 
 def take_across(columns: Sequence[Column], rows: Rows) -> Column:
-    """These rows, in this order, of the columns as if they stood one after another; at least one. Arrays are not joined
-    for it, so that nothing but the result takes memory."""
+    """Take `rows`, in order, from the concatenation of one or more columns.
+
+    NumPy arrays are not actually concatenated, so only the result is allocated.
+    """
     first = columns[0].values
     if len(columns) == 1 or not isinstance(first, np.ndarray):
         return concatenate(columns).take(rows)
@@ -146,7 +149,7 @@ def take_across(columns: Sequence[Column], rows: Rows) -> Column:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Columns of `row_count` rows by field id."""
+    """Columns of `row_count` rows, keyed by field id."""
 
     row_count: int
     columns: Mapping[int, Column]
@@ -157,11 +160,11 @@ class Batch:
                 raise InvariantError(f"column {field_id}: {len(column)} rows, not {self.row_count}")
 
     def take(self, rows: Rows) -> Batch:
-        """The rows at these indexes, in this order."""
+        """Return the rows at these indexes, in this order."""
         return Batch(len(rows), {field_id: column.take(rows) for field_id, column in self.columns.items()})
 
     def slice(self, start: int, stop: int) -> Batch:
-        """Rows [start, stop), without a copy."""
+        """Return rows [start, stop) without copying."""
         return Batch(stop - start, {field_id: column.slice(start, stop) for field_id, column in self.columns.items()})
 
     @property
@@ -171,7 +174,7 @@ class Batch:
 
 
 def concatenate_batches(batches: Sequence[Batch]) -> Batch:
-    """Batches with the same fields, one after another; at least one."""
+    """Concatenate one or more batches that have the same fields."""
     if len(batches) == 1:
         return batches[0]
     return Batch(
@@ -181,7 +184,7 @@ def concatenate_batches(batches: Sequence[Batch]) -> Batch:
 
 
 def to_arrow(column: Column) -> pa.Array:
-    """The column as one Arrow array, nulls where not valid; dense vectors become fixed-size lists."""
+    """Convert a column to an Arrow array with nulls; dense vectors become fixed-size lists."""
     mask = None if column.valid is None else ~column.valid
     if isinstance(column.values, np.ndarray):
         if column.values.ndim == 2:
@@ -195,7 +198,7 @@ def to_arrow(column: Column) -> pa.Array:
 
 
 def from_arrow(array: pa.Array | pa.ChunkedArray) -> Column:
-    """The inverse of `to_arrow`; numeric values are viewed, not copied, where there are no nulls."""
+    """Invert `to_arrow`. Numeric values are not copied unless there are nulls."""
     if isinstance(array, pa.ChunkedArray):
         array = array.combine_chunks() if array.num_chunks != 1 else array.chunk(0)
     valid = None if array.null_count == 0 else np.asarray(array.is_valid())
@@ -228,7 +231,7 @@ def _without_nulls(array: pa.Array) -> pa.Array:
 
 
 def encode_batch(batch: Batch) -> pa.Buffer:
-    """The batch as one Arrow IPC stream; columns are named by field id."""
+    """Serialize a batch as an Arrow IPC stream whose columns are named by field id."""
     names = [str(field_id) for field_id in batch.columns]
     record = pa.RecordBatch.from_arrays([to_arrow(column) for column in batch.columns.values()], names=names)
     sink = pa.BufferOutputStream()
@@ -239,7 +242,7 @@ def encode_batch(batch: Batch) -> pa.Buffer:
 
 
 def decode_batch(data: bytes | memoryview | pa.Buffer, row_count: int) -> Batch:
-    """The inverse of `encode_batch`; columns view `data`, which must stay unchanged."""
+    """Invert `encode_batch`. The columns are views of `data`, which must not change."""
     buffer = data if isinstance(data, pa.Buffer) else pa.py_buffer(data)
     with pa.ipc.open_stream(pa.BufferReader(buffer)) as reader:
         records = list(reader)

@@ -1,7 +1,7 @@
-"""Errors a client can cause or meet, with Milvus's codes and texts.
+"""Client-facing errors, with Milvus's codes and messages.
 
-`reason` is the client's text. Classes with fields build Milvus's `template[key=value]` form; `BadParameterError` adds
-its ': invalid parameter' tail. A plain Go error of Milvus (code 65535, no tail) is `RequestError`.
+Classes with fields format their message as Milvus's `template[key=value]`; `BadParameterError` appends ': invalid
+parameter'. `RequestError` corresponds to a plain Go error in Milvus (code 65535, no suffix).
 """
 
 from __future__ import annotations
@@ -12,14 +12,17 @@ from elanus.base.errors import Action, ElanusError
 
 
 class RequestError(ElanusError):
-    """A refusal that Milvus sends without a code of its own (65535)."""
+    """A rejected request for which Milvus has no specific code (65535)."""
 
     code = 65535
     action = Action.FIX_REQUEST
 
 
 class BadParameterError(ElanusError):
-    """1100: the text, then ': invalid parameter', then what was expected and found where known, and `advice`."""
+    """An invalid parameter.
+
+    The message is `text`, ': invalid parameter', any expected and actual values, and `advice`.
+    """
 
     code = 1100
     action = Action.FIX_REQUEST
@@ -30,14 +33,16 @@ class BadParameterError(ElanusError):
 
 
 class CallerError(ElanusError):
-    """Whoever calls may not. Told by a status of gRPC (`grpc_status`) or of HTTP, not by an answer of the call; `code`
-    is what REST writes beside it."""
+    """The caller is not authenticated or not authorized.
+
+    Reported as a gRPC (`grpc_status`) or HTTP status rather than in the RPC's response. REST also includes `code`.
+    """
 
     grpc_status: ClassVar[str] = "PERMISSION_DENIED"
 
 
 class NotAuthenticatedError(CallerError):
-    """Nobody is known by the user and password that came with the call, if any did."""
+    """The user name or password is missing or wrong."""
 
     code = 1800
     grpc_status = "UNAUTHENTICATED"
@@ -51,7 +56,7 @@ class NotPermittedError(CallerError):
 
 
 class UnsupportedError(ElanusError):
-    """10: a call or option that this server does not serve yet. Nothing was done."""
+    """The server does not support this call or option yet. Nothing was done."""
 
     code = 10
     action = Action.UNSUPPORTED
@@ -61,7 +66,7 @@ class UnsupportedError(ElanusError):
 
 
 class _NamedError(ElanusError):
-    """`[prefix: ]template[key=value]...`"""
+    """An error whose message has the form `[prefix: ]template[key=value]...`."""
 
     template: ClassVar[str] = ""
     keys: ClassVar[tuple[str, ...]] = ()
@@ -72,7 +77,7 @@ class _NamedError(ElanusError):
 
 
 class CollectionNotFoundError(_NamedError):
-    """100."""
+    """The collection does not exist."""
 
     code = 100
     template = "collection not found"
@@ -80,13 +85,13 @@ class CollectionNotFoundError(_NamedError):
 
 
 class AliasedCollectionNotFoundError(CollectionNotFoundError):
-    """100, as told of the collection that an alias should go to."""
+    """The target collection of an alias does not exist."""
 
     keys = ("collection",)
 
 
 class CollectionNotLoadedError(_NamedError):
-    """101."""
+    """The collection is not loaded."""
 
     code = 101
     template = "collection not loaded"
@@ -94,7 +99,7 @@ class CollectionNotLoadedError(_NamedError):
 
 
 class CollectionLimitError(_NamedError):
-    """102."""
+    """The maximum number of collections is reached."""
 
     code = 102
     template = "exceeded the limit number of collections"
@@ -102,7 +107,7 @@ class CollectionLimitError(_NamedError):
 
 
 class CollectionNotFullyLoadedError(_NamedError):
-    """103: loading; ask again."""
+    """The collection is still loading; retry later."""
 
     code = 103
     action = Action.RETRY
@@ -111,7 +116,7 @@ class CollectionNotFullyLoadedError(_NamedError):
 
 
 class CollectionLoadedError(_NamedError):
-    """104."""
+    """The operation requires the collection to be released first."""
 
     code = 104
     template = "collection already loaded"
@@ -119,7 +124,7 @@ class CollectionLoadedError(_NamedError):
 
 
 class SchemaMismatchError(_NamedError):
-    """109: the client's cached schema is old; pymilvus drops its cache and sends again."""
+    """The client's cached schema is stale; pymilvus drops its cache and retries."""
 
     code = 109
     template = "collection schema mismatch"
@@ -127,12 +132,14 @@ class SchemaMismatchError(_NamedError):
 
 
 class SchemaChangedError(SchemaMismatchError):
-    """109, of a shard: the schema has changed since the proxy was told of it. Nothing was done; the proxy asks for the
-    newest, which is there once the change is complete."""
+    """A shard has a newer schema than the proxy. Nothing was done.
+
+    The proxy fetches the latest schema, which is available once the change completes.
+    """
 
 
 class PartitionNotFoundError(_NamedError):
-    """200."""
+    """The partition does not exist."""
 
     code = 200
     template = "partition not found"
@@ -140,7 +147,7 @@ class PartitionNotFoundError(_NamedError):
 
 
 class PartitionNotLoadedError(_NamedError):
-    """201."""
+    """The partition is not loaded."""
 
     code = 201
     template = "partition not loaded"
@@ -148,7 +155,7 @@ class PartitionNotLoadedError(_NamedError):
 
 
 class ChannelNotAvailableError(_NamedError):
-    """503: the shard has no owner here now; the route is refreshed and the request sent again."""
+    """This node does not own the shard now; the proxy refreshes its route and retries."""
 
     code = 503
     action = Action.ELSEWHERE
@@ -157,7 +164,7 @@ class ChannelNotAvailableError(_NamedError):
 
 
 class SegmentNotFoundError(_NamedError):
-    """600: the segment is not on this node; the caller repeats the shard on its newest view."""
+    """The segment is not on this node; the caller retries the shard with its latest view."""
 
     code = 600
     action = Action.ELSEWHERE
@@ -166,7 +173,7 @@ class SegmentNotFoundError(_NamedError):
 
 
 class ResourceGroupNotFoundError(_NamedError):
-    """300."""
+    """The resource group does not exist."""
 
     code = 300
     template = "resource group not found"
@@ -174,7 +181,7 @@ class ResourceGroupNotFoundError(_NamedError):
 
 
 class ResourceGroupExistsError(_NamedError):
-    """301."""
+    """The resource group already exists with a different configuration."""
 
     code = 301
     template = "resource group already exist, but create with different config"
@@ -182,7 +189,7 @@ class ResourceGroupExistsError(_NamedError):
 
 
 class ResourceGroupLimitError(_NamedError):
-    """302."""
+    """The maximum number of resource groups is reached."""
 
     code = 302
     template = "resource group num reach limit"
@@ -190,7 +197,7 @@ class ResourceGroupLimitError(_NamedError):
 
 
 class ResourceGroupConfigError(_NamedError):
-    """303."""
+    """The resource group configuration is invalid."""
 
     code = 303
     template = "resource group illegal config"
@@ -198,7 +205,7 @@ class ResourceGroupConfigError(_NamedError):
 
 
 class ResourceGroupTooSmallError(_NamedError):
-    """304."""
+    """The resource group has too few nodes."""
 
     code = 304
     template = "resource group node not enough"
@@ -206,7 +213,7 @@ class ResourceGroupTooSmallError(_NamedError):
 
 
 class IndexNotFoundError(_NamedError):
-    """700, by index name."""
+    """No index has this name."""
 
     code = 700
     template = "index not found"
@@ -214,7 +221,7 @@ class IndexNotFoundError(_NamedError):
 
 
 class NoIndexError(_NamedError):
-    """700, by collection."""
+    """The collection has no index."""
 
     code = 700
     template = "index not found"
@@ -222,7 +229,7 @@ class NoIndexError(_NamedError):
 
 
 class DatabaseNotFoundError(_NamedError):
-    """800."""
+    """The database does not exist."""
 
     code = 800
     template = "database not found"
@@ -230,7 +237,7 @@ class DatabaseNotFoundError(_NamedError):
 
 
 class DatabaseLimitError(_NamedError):
-    """801."""
+    """The maximum number of databases is reached."""
 
     code = 801
     template = "exceeded the limit number of database"
@@ -238,7 +245,7 @@ class DatabaseLimitError(_NamedError):
 
 
 class DatabaseNameError(_NamedError):
-    """802."""
+    """The database name is invalid."""
 
     code = 802
     template = "invalid database name"
@@ -246,7 +253,7 @@ class DatabaseNameError(_NamedError):
 
 
 class AliasNotFoundError(_NamedError):
-    """1600."""
+    """The alias does not exist."""
 
     code = 1600
     template = "alias not found"
@@ -254,7 +261,7 @@ class AliasNotFoundError(_NamedError):
 
 
 class AliasNameConflictError(_NamedError):
-    """1601."""
+    """An alias and a collection would have the same name."""
 
     code = 1601
     template = "alias and collection name conflict"
@@ -262,7 +269,7 @@ class AliasNameConflictError(_NamedError):
 
 
 class AliasExistsError(_NamedError):
-    """1602."""
+    """The alias already exists."""
 
     code = 1602
     template = "alias already exist"
@@ -270,7 +277,7 @@ class AliasExistsError(_NamedError):
 
 
 class FieldNotFoundError(_NamedError):
-    """1700."""
+    """The field does not exist."""
 
     code = 1700
     template = "field not found"
@@ -278,7 +285,7 @@ class FieldNotFoundError(_NamedError):
 
 
 class FieldNameError(_NamedError):
-    """1701."""
+    """The field name is invalid."""
 
     code = 1701
     template = "field name invalid"
@@ -286,7 +293,7 @@ class FieldNameError(_NamedError):
 
 
 class DeniedError(_NamedError):
-    """9: reading or writing is switched off for a database."""
+    """Reads or writes are disabled for the database."""
 
     code = 9
     action = Action.FIX_REQUEST
@@ -298,7 +305,7 @@ class DeniedError(_NamedError):
 
 
 class ImportFailedError(ElanusError):
-    """2100: files that cannot be imported as they are, or a job that there is not."""
+    """The files cannot be imported as they are, or the import job does not exist."""
 
     code = 2100
 
@@ -307,7 +314,7 @@ class ImportFailedError(ElanusError):
 
 
 class SnapshotNotFoundError(_NamedError):
-    """2600."""
+    """The snapshot does not exist."""
 
     code = 2600
     template = "snapshot not found"
@@ -315,7 +322,7 @@ class SnapshotNotFoundError(_NamedError):
 
 
 class SnapshotPinnedError(_NamedError):
-    """2601: somebody copies or restores it."""
+    """The snapshot is pinned because it is being copied or restored."""
 
     code = 2601
     template = "snapshot is pinned"
@@ -323,7 +330,7 @@ class SnapshotPinnedError(_NamedError):
 
 
 class MemoryLimitError(ElanusError):
-    """What is to be loaded does not fit the memory there is: release something, or load less."""
+    """The data to load does not fit in memory: release something, or load less."""
 
     code = 3
 
@@ -332,29 +339,31 @@ class MemoryLimitError(ElanusError):
 
 
 class FunctionUnavailableError(ElanusError):
-    """What a function of the schema asks does not answer now. Nothing was done; the request may be sent again."""
+    """The service behind a schema function is not responding. Nothing was done; it is safe to retry."""
 
     code = 2
     action = Action.RETRY
 
 
 class ReadTimeoutError(ElanusError):
-    """10001: the shard did not become readable in time."""
+    """The shard did not become readable before the timeout."""
 
     code = 10001
     action = Action.RETRY
 
 
 class WriteConflictError(ElanusError):
-    """A key of a guarded write was written since it was read. Nothing was done: read again, then write again."""
+    """A key of a guarded write changed after it was read. Nothing was done: repeat the read, then the write."""
 
     code = 2200
     action = Action.RETRY
 
 
 class DeletesBehindError(ElanusError):
-    """A query node has not applied all deletes that a read needs; the message carries nothing the caller must parse:
-    it sends the missing range, or loads the segment anew, and asks again."""
+    """A query node has not applied all deletes that a read needs.
+
+    The caller sends the missing range or reloads the segment, then retries. It does not need to parse the message.
+    """
 
     code = 600
     action = Action.ELSEWHERE

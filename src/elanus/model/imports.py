@@ -1,4 +1,4 @@
-"""Imports of files as values: what clients ask and are told, and what data nodes are given to do and answer."""
+"""Value types for bulk import: client requests and replies, and data node tasks and results."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import SegmentEntry
 
 SEGMENTS_MAX: Final = 65_536
-"""Of one group of files."""
+"""Maximum number of segments produced from one file group."""
 Groups = tuple[tuple[str, ...], ...]
-"""Names of files: one file with rows, or one array for each field."""
+"""File groups. Each is either one file of rows or one array file per field."""
 WAIT_FOR_INDEX: Final = "wait_for_index"
-"""An option of ours: `false` shows the rows before their indexes are built."""
+"""An Elanus-specific option: `false` makes the rows visible before their indexes are built."""
 _TIME: Final = re.compile(r"(\d++(?:\.\d*+)?|\.\d++)(ns|us|ms|s|m|h)", re.ASCII)
 _UNITS: Final = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 class ImportState(StrEnum):
-    """How far a job is, by the names that clients see."""
+    """The state of an import job, with the names that clients see."""
 
     PENDING = "Pending"
     IMPORTING = "Importing"
@@ -35,12 +35,12 @@ class ImportState(StrEnum):
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing more will change."""
+        """Whether the state is terminal."""
         return self in (ImportState.COMPLETED, ImportState.FAILED)
 
 
 class ImportRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Take in the rows of these files. `options`: as Milvus spells them."""
+    """A request to import these files. `options` uses Milvus's keys."""
 
     groups: Groups
     partition: str = ""
@@ -48,15 +48,18 @@ class ImportRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class ImportJobsRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Jobs of a collection, of a database where none is named, or the one of this id. `limit` 0: all."""
+    """Selects the job `job_id`, or the jobs of a collection, or else of the database. `limit` 0 means all."""
 
     job_id: int | None = None
     limit: int = 0
 
 
 class ImportJobReply(Request, frozen=True, kw_only=True):
-    """A job. `row_count`: rows that are in segments; `row_count_max`: no more will be. Times in milliseconds since
-    1970; `ended_ms` 0 while it runs."""
+    """The status of an import job.
+
+    `row_count` is the number of rows written to segments so far. Times are Unix milliseconds; `ended_ms` is 0 while the
+    job runs.
+    """
 
     job_id: int
     collection: str
@@ -73,7 +76,7 @@ class ImportJobReply(Request, frozen=True, kw_only=True):
 
 
 class ImportShard(msgspec.Struct, frozen=True):
-    """Where rows of one shard belong. They get this timestamp; all deletes up to `deletes_through` are older."""
+    """A target shard. Imported rows get `timestamp`; all deletes up to `deletes_through` are older than it."""
 
     vchannel: str
     timestamp: int
@@ -81,9 +84,11 @@ class ImportShard(msgspec.Struct, frozen=True):
 
 
 class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
-    """Make segments of one group of files. Rows go to the one partition, or to that of their partition key.
-    `properties`: the collection's. Segments and automatic keys get ids from `first_id` to below `end_id`. `token` goes
-    into the files' names."""
+    """A data node task that builds segments from one file group.
+
+    Rows go to the single partition, or to the partition of their partition key. `properties` are the collection's.
+    Segment ids and auto ids come from [`first_id`, `end_id`). `token` is included in the output file names.
+    """
 
     collection_id: int
     schema: CollectionSchema
@@ -99,25 +104,27 @@ class ImportTask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ImportSurvey(msgspec.Struct, frozen=True):
-    """What is known of a group of files before it is read: bytes of all, and a number of rows that it can't exceed."""
+    """What is known about a file group before reading it: its total size and an upper bound on its row count."""
 
     size_bytes: int
     row_count_max: int
 
 
 class ImportedSegment(msgspec.Struct, frozen=True):
-    """A segment that no manifest names yet, and its shard."""
+    """An imported segment that is not yet in a manifest, and its shard."""
 
     vchannel: str
     entry: SegmentEntry
 
 
 def timeout_s_of(options: Mapping[str, str]) -> float:
-    """How long an import may take, by the option `timeout`, which is a time as Go writes it: `300s`, `1h30m`, `1.5h`;
-    0 where it says nothing. ImportFailedError."""
+    """Return the `timeout` option in seconds, or 0 if absent. It is a Go duration, such as `300s`, `1h30m` or `1.5h`.
+
+    Raises ImportFailedError if it is malformed.
+    """
     text, place, total = options.get("timeout", ""), 0, 0.0
     while found := _TIME.match(text, place):
         total, place = total + float(found[1]) * _UNITS[found[2]], found.end()
     if place < len(text):
-        raise ImportFailedError(f"timeout {text} is no time like 300s")
+        raise ImportFailedError(f"timeout {text} is not a duration such as 300s")
     return total

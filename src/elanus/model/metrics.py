@@ -1,8 +1,8 @@
-"""Metrics from other packages: the entry points of the group `elanus.metrics`.
+"""Plug-in distance metrics, registered under the entry point group `elanus.metrics`.
 
-An entry point's name is the metric's, as clients write it in `metric_type`; its value is a class that is built without
-arguments and answers as `MetricExtension` says. Metrics of ours cannot be replaced so. A metric is code, no data: every
-process that serves a collection needs the package.
+The entry point's name is the `metric_type` that clients use. Its value is a class that takes no constructor arguments
+and implements `MetricExtension`. Built-in metrics cannot be overridden. A metric is code, not data: every process that
+serves the collection needs the package installed.
 """
 
 from __future__ import annotations
@@ -20,32 +20,34 @@ GROUP: Final = "elanus.metrics"
 
 @runtime_checkable
 class MetricExtension(Protocol):
-    """A metric over dense vectors, stateless. Any number of threads use it at once."""
+    """A stateless metric over dense vectors. It is called from many threads concurrently."""
 
     @property
     def name(self) -> str:
-        """As users write it, in capitals."""
+        """The name that users write, in upper case."""
         ...
 
     @property
     def larger_is_better(self) -> bool:
-        """Direction of the score."""
+        """Whether a larger score means more similar."""
         ...
 
     @property
     def float_ns(self) -> float:
-        """Cost of scoring one number of a vector on one core; tells whether a search may stay on the event loop."""
+        """Nanoseconds to score one dimension on one core; decides whether a search may run on the event loop."""
         ...
 
     def scores(self, query: npt.NDArray[np.float32], vectors: npt.NDArray[np.float32]) -> npt.NDArray[np.float32]:
-        """The score of a query (dim,) with each of a block of vectors (n, dim), as (n,). A row's score depends on the
-        row and the query alone, never on what else is in the block. NaN counts as the worst score."""
+        """Score a query (dim,) against a block of vectors (n, dim), returning shape (n,).
+
+        A row's score must depend only on that row and the query, never on the rest of the block. NaN ranks worst.
+        """
         ...
 
 
 @cache
 def find_metric_extension(name: str) -> MetricExtension | None:
-    """The metric of that name in capitals; None if no installed package has it. ExtensionError if it is unusable."""
+    """Return the plug-in metric with this upper-case name, or None. Raises ExtensionError if it is unusable."""
     try:
         made = load_extension(GROUP, name)
     except ExtensionError as error:
@@ -53,5 +55,5 @@ def find_metric_extension(name: str) -> MetricExtension | None:
     if made is None:
         return None
     if not isinstance(made, MetricExtension) or made.name != name:
-        raise ExtensionError(f"metric type {name}: {type(made).__qualname__} is no metric of that name")
+        raise ExtensionError(f"metric type {name}: {type(made).__qualname__} does not implement a metric of that name")
     return made

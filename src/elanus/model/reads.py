@@ -1,4 +1,4 @@
-"""Reads of a shard and their results: what proxy, delegator and query nodes hand one another."""
+"""Shard read requests and results, exchanged between the proxy, delegators and query nodes."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ ELEMENT_PLACES_ID: Final = -1
 
 
 class Grouping(msgspec.Struct, frozen=True, kw_only=True):
-    """Hits are put in groups of equal value: at most `size` of each. The value is that of the field, or what its JSON
-    holds at `path`, as `data_type`; a value that is not of the type is null, or, with `is_strict_cast`, an error. Null
-    is a group of its own. With `further_field_ids` a group is one of equal values of these fields, too. `is_strict`:
-    look on until the groups are full, not only until there are enough of them. `among`: only groups of these values
-    count."""
+    """Grouping search: hits are grouped by equal value, with at most `size` hits per group.
+
+    The value is the field's, or the JSON value at `path` read as `data_type`. A value of another type is null, or an
+    error with `is_strict_cast`. Null forms its own group. `further_field_ids` extend the group key. With `is_strict`
+    the search continues until the groups are full, not just until there are enough groups. `among` restricts the search
+    to groups with these values.
+    """
 
     field_id: int
     data_type: DataType
@@ -33,13 +35,16 @@ class Grouping(msgspec.Struct, frozen=True, kw_only=True):
     size: int = 1
     is_strict: bool = False
     is_by_key: bool = False
-    """Whether each row is a group, of its elements."""
+    """Whether each row forms one group, made of its elements."""
     among: Column | None = None
 
 
 class Boost(msgspec.Struct, frozen=True, kw_only=True):
-    """Multiplies by `weight` the scores of rows that pass `filter`; with a `random_seed` by a fraction of it that is
-    drawn from the seed and the value of `random_field_id` (0: the row's place)."""
+    """Multiplies the scores of rows that match `filter` by `weight`.
+
+    With `random_seed`, a pseudo-random fraction of the weight is used, derived from the seed and the value of
+    `random_field_id` (0: the row's offset).
+    """
 
     weight: float
     filter: str = ""
@@ -48,7 +53,10 @@ class Boost(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Boosting(msgspec.Struct, frozen=True, kw_only=True):
-    """Several boosts are multiplied, or added, and the outcome is multiplied with the score, or added to it."""
+    """A set of boosts.
+
+    They are multiplied (or added) together, and the result multiplies (or is added to) the score.
+    """
 
     boosts: tuple[Boost, ...]
     adds_boosts: bool = False
@@ -56,9 +64,13 @@ class Boosting(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """`queries` (n, width); `params` the index's search parameters; bounds for range search or None. With `grouping`,
-    `k` counts groups. `segment_chain` runs over what is found in each segment, `node_chain` over what a node has merged
-    of its segments. `refusal` says why a built index does not take the parameters; what has none is searched."""
+    """The vector part of a shard read.
+
+    `queries` has shape (n, width); `params` are the index's search parameters; `radius` and `range_filter` bound a
+    range search. With `grouping`, `k` counts groups. `segment_chain` runs on each segment's hits, `node_chain` on a
+    node's merged hits. `refusal` is the reason why a built index rejects the parameters; segments without one are still
+    searched.
+    """
 
     field_id: int
     metric: str
@@ -75,22 +87,22 @@ class VectorQuery(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_plain(self) -> bool:
-        """Whether the best rows are found by their distance alone, and come as they are."""
+        """Whether hits are ranked by distance alone, with no grouping, boosting or chains."""
         return not (self.grouping or self.boosting or self.segment_chain or self.node_chain)
 
     @property
     def is_scored_anew(self) -> bool:
-        """Whether a chain gives the hits scores of its own."""
+        """Whether a function chain replaces the scores."""
         return any(chain is not None and chain.writes_score for chain in (self.segment_chain, self.node_chain))
 
     @property
     def larger_is_better(self) -> bool:
-        """The direction of the scores that come out."""
+        """Whether a larger final score is better."""
         return self.is_scored_anew or Metric(self.metric).larger_is_better
 
 
 class OrderKey(msgspec.Struct, frozen=True):
-    """One field of an ORDER BY, or what its JSON holds at `path`; strings are ordered by their bytes."""
+    """One ORDER BY key: a field, or its JSON value at `path`. Strings sort bytewise."""
 
     field_id: int
     descending: bool = False
@@ -99,29 +111,28 @@ class OrderKey(msgspec.Struct, frozen=True):
 
 
 class Aggregate(msgspec.Struct, frozen=True):
-    """`function` is count, sum, avg, min or max; `field_id` 0 counts rows."""
+    """One aggregate. `function` is count, sum, avg, min or max; `field_id` 0 counts rows."""
 
     function: str
     field_id: int = 0
 
 
 class Aggregation(msgspec.Struct, frozen=True):
-    """Aggregates for each combination of values of the grouping fields; without such fields over all rows."""
+    """Aggregates computed per combination of the GROUP BY fields, or over all rows if there are none."""
 
     group_field_ids: tuple[int, ...]
     aggregates: tuple[Aggregate, ...]
 
 
 class TermQuestion(msgspec.Struct, frozen=True):
-    """How the texts of a BM25 field use these terms (uint32, ascending)."""
+    """A request for the statistics of these terms (uint32, ascending) in a BM25 field."""
 
     field_id: int
     terms: np.ndarray
 
 
 class TermStatistics(msgspec.Struct, frozen=True):
-    """How many texts there are, how many tokens they have in all, and, for each of the terms asked about (int64), how
-    many of them hold it."""
+    """BM25 statistics: document count, total token count, and the document frequency (int64) of each requested term."""
 
     row_count: int
     token_count: int
@@ -129,7 +140,7 @@ class TermStatistics(msgspec.Struct, frozen=True):
 
 
 class Corpus(msgspec.Struct, frozen=True):
-    """The texts by which terms are weighed: all that can be seen in these partitions (None: all)."""
+    """The documents that BM25 statistics are computed over: all visible rows in these partitions (None: all)."""
 
     partition_ids: tuple[int, ...] | None = None
 
@@ -138,11 +149,16 @@ ANY_SCHEMA: Final = -1
 
 
 class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
-    """A read of one shard. With `vector`: a search; without: a query of at most `limit` rows (-1: all) in key order,
-    or in `order`, whose fields are among the output fields; or only the rows' number (`count_only`), or their
-    `aggregation`; or the statistics of `terms` in all rows, whatever the filter. `partition_ids` None means all.
-    With `corpus` the queries of a search hold counts of terms, and whoever is asked has the whole corpus to weigh them.
-    `at_timestamp` 0 means the last applied. `schema_version`: that by which names were understood."""
+    """A read of one shard.
+
+    With `vector` it is a search. Otherwise it is a query for at most `limit` rows (-1: all), sorted by key or by
+    `order`, whose fields must be among the output fields. A query can instead return only the row count (`count_only`),
+    an `aggregation`, or the statistics of `terms` over all rows regardless of the filter.
+
+    `partition_ids` None means all. With `corpus`, the search's queries hold raw term counts, and the receiver has the
+    whole corpus and applies the IDF weights itself. `at_timestamp` 0 means the last applied timestamp. `schema_version`
+    is the version that field names were resolved against.
+    """
 
     vchannel: str
     level: ConsistencyLevel
@@ -154,9 +170,9 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     filter: str = ""
     templates: dict[str, Any] = {}
     timezone: str = "UTC"
-    """Of times in the filter that name no offset."""
+    """The time zone of filter timestamps that have no UTC offset."""
     casts: tuple[CastPath, ...] = ()
-    """At these paths strings are compared as the numbers that they spell."""
+    """JSON paths at which numeric strings are compared as numbers."""
     vector: VectorQuery | None = None
     limit: int = -1
     count_only: bool = False
@@ -167,15 +183,15 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
     output_field_ids: tuple[int, ...] = ()
     ignore_growing: bool = False
     expire_before: int = 0
-    """Rows with a timestamp below it have outlived the collection's time to live."""
+    """Rows with a lower timestamp have expired under the collection's TTL."""
     expiry: Expiry | None = None
-    """Where each row has a time of its own."""
+    """Set if the collection has a per-row TTL field."""
     living_at_us: int = 0
-    """When it was settled which rows have outlived their time, where an earlier read may have done so."""
+    """The time at which row expiry was evaluated, if an earlier read may have fixed it."""
 
     @property
     def field_ids(self) -> set[int]:
-        """The fields that it names by their ids: all but those of its filters."""
+        """The ids of all referenced fields, except those in filters."""
         ids = {*self.output_field_ids, *(key.field_id for key in self.order)}
         if self.aggregation is not None:
             ids |= {*self.aggregation.group_field_ids, *(one.field_id for one in self.aggregation.aggregates)}
@@ -191,7 +207,7 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def filters(self) -> tuple[str, ...]:
-        """The texts that name fields."""
+        """All filter expressions, including those of boosts. These reference fields by name."""
         return (self.filter, *(one.filter for one in self._boosts))
 
     @property
@@ -200,10 +216,13 @@ class ShardRead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Hits(msgspec.Struct, frozen=True, kw_only=True):
-    """Search results: for each query its hits, best first, one after another. `counts` (n,) int64; `scores` float32.
-    Of a grouped search: the groups by their best hit, each group's hits together, and `groups`, what each hit's group
-    has in common; `may_miss_nearer`: a group may have rows that are nearer than its hits. Of a search of lists element
-    by element: `elements`, int64, the found one's place in its list; a key may then be found several times."""
+    """Search results: the hits of all queries concatenated, each query's best first.
+
+    `counts` is (n,) int64 and `scores` float32. In a grouping search, groups are ordered by their best hit, each
+    group's hits are adjacent, and `groups` holds each hit's group value; `may_miss_nearer` means that a group may have
+    rows nearer than its hits. In an element-level search of vector arrays, `elements` (int64) is each hit's index in
+    its array, and a key may appear several times.
+    """
 
     counts: np.ndarray
     keys: Column
@@ -215,22 +234,23 @@ class Hits(msgspec.Struct, frozen=True, kw_only=True):
     searched_row_count: int = 0
     may_miss_nearer: bool = False
     spilled: FileRef | None = None
-    """Where all of this is, when it is too large for one reply; then nothing else is said here."""
+    """The object that holds the result if it is too large for one reply. The other fields are then empty."""
 
     @property
     def nbytes(self) -> int:
-        """Bytes of all arrays."""
+        """Total size of the arrays in bytes."""
         arrays = [self.counts, self.scores, *(() if self.elements is None else (self.elements,))]
         columns = [self.keys, *self.fields.values(), *(() if self.groups is None else (self.groups,))]
         return int(sum(one.nbytes for one in (*arrays, *columns)))
 
 
 class Found(msgspec.Struct, frozen=True, kw_only=True):
-    """Query results: rows in ascending key order, or in the order asked for; `row_count` alone when only the number was
-    asked. Of a filter that means elements of a struct array, `fields` holds at `ELEMENT_PLACES_ID` for each row the
-    places of its elements that are meant (large_list of int64), and the number is that of elements. Of an aggregation:
-    `groups`, a column for each grouping field and then for each state (see `search.aggregate`). Of a question about
-    terms: their statistics alone."""
+    """Query results: rows in ascending key order or the requested order. A count query sets only `row_count`.
+
+    For an element-level filter on a struct array, `fields[ELEMENT_PLACES_ID]` holds the indexes of each row's matching
+    elements (large_list of int64), and a count counts elements. For an aggregation, `groups` has one column per GROUP
+    BY field, then one per partial state (see `search.merging.aggregate`). A term statistics request sets only `terms`.
+    """
 
     row_count: int
     keys: Column | None = None
@@ -241,11 +261,11 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     read_timestamp: int = 0
     read_position: Position = ORIGIN
     spilled: FileRef | None = None
-    """Where all of this is, when it is too large for one reply; then only `row_count` is said here."""
+    """The object that holds the result if it is too large for one reply. Only `row_count` is then set."""
 
     @property
     def nbytes(self) -> int:
-        """Bytes of all arrays."""
+        """Total size of the arrays in bytes."""
         columns = [*self.fields.values(), *self.groups, *(() if self.keys is None else (self.keys,))]
         stamps = 0 if self.timestamps is None else self.timestamps.nbytes
         return int(stamps + sum(column.nbytes for column in columns))

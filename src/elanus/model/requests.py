@@ -1,7 +1,7 @@
-"""What clients ask and what they are told, as values: the vocabulary between `wire/` and the proxy.
+"""Client requests and replies as values: the interface between `wire/` and the proxy.
 
-`wire/` decodes protobuf or JSON into a `*Request`, calls the proxy's method of the same meaning, and encodes the
-`*Reply`. Names and limits are not yet checked here; the proxy does that.
+`wire/` decodes protobuf or JSON into a `*Request`, calls the matching proxy method, and encodes the `*Reply`. Names and
+limits are not validated here; the proxy does that.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, Ind
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """Every request names a database; empty means `default`."""
+    """Base of all requests. An empty `database` means `default`."""
 
     database: str = ""
 
 
 # --- collections ----------------------------------------------------------------------------------------------------
 class CreateCollectionRequest(Request, frozen=True, kw_only=True):
-    """`schema` as the user sent it: field ids 0, no dynamic field entry (only the switch)."""
+    """Creates a collection. `schema` is as sent: field ids are 0, and the dynamic field is only a flag."""
 
     schema: CollectionSchema
     shard_count: int = 1
@@ -35,28 +35,28 @@ class CreateCollectionRequest(Request, frozen=True, kw_only=True):
 
 
 class CollectionRequest(Request, frozen=True, kw_only=True):
-    """Any call about one collection by name or alias, or by id where the name is empty."""
+    """A request about one collection, by name or alias, or by id if the name is empty."""
 
     collection: str = ""
     collection_id: int = 0
 
 
 class ListCollectionsRequest(Request, frozen=True, kw_only=True):
-    """`only_loaded` keeps loaded collections; `names` restricts."""
+    """Lists collections, optionally only the loaded ones or those in `names`."""
 
     only_loaded: bool = False
     names: tuple[str, ...] = ()
 
 
 class RenameCollectionRequest(CollectionRequest, frozen=True, kw_only=True):
-    """New name, and new database unless empty."""
+    """Renames a collection, and moves it to `new_database` unless that is empty."""
 
     new_name: str
     new_database: str = ""
 
 
 class AlterPropertiesRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Set or delete properties of a collection, of one of its fields, of an index, or of a database."""
+    """Sets or deletes properties of a collection, field, index or database."""
 
     properties: dict[str, str] = {}
     delete_keys: tuple[str, ...] = ()
@@ -65,22 +65,25 @@ class AlterPropertiesRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class AddFieldRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A further field; its id is 0 until the coordinator numbers it."""
+    """Adds a field. Its id is 0 until the coordinator assigns one."""
 
     field: FieldSchema
 
 
 class ChangeFunctionRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A function that comes to the schema. With `name` it takes that one's place; without any that one leaves."""
+    """Adds `function` to the schema, replaces the function `name` with it, or drops `name` if `function` is None."""
 
     function: FunctionSchema | None = None
     name: str | None = None
 
 
 class LoadRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Load all (no partitions named) or some partitions, with all (none named) or some fields. The dynamic field is not
-    named: it is loaded unless `skip_dynamic_field`. `replica_count` 0: as before, or as properties say.
-    `resource_groups`: one for all replicas or one for each; none named is as before, too."""
+    """Loads a collection. Empty `partitions` or `load_fields` means all of them.
+
+    The dynamic field is never listed: it is loaded unless `skip_dynamic_field` is set. `replica_count` 0 keeps the
+    previous count or takes it from the properties. `resource_groups` names one group for all replicas or one per
+    replica; empty keeps the previous groups.
+    """
 
     partitions: tuple[str, ...] = ()
     replica_count: int = 0
@@ -91,13 +94,13 @@ class LoadRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class PartitionsRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Calls about named partitions: release, progress, list."""
+    """A request about several partitions: release, load progress or list."""
 
     partitions: tuple[str, ...] = ()
 
 
 class PartitionRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Calls about one partition."""
+    """A request about one partition."""
 
     partition: str = ""
 
@@ -111,7 +114,7 @@ class PartitionInfo(msgspec.Struct, frozen=True):
 
 
 class CollectionReply(msgspec.Struct, frozen=True, kw_only=True):
-    """What DescribeCollection tells; `schema` includes the dynamic field entry."""
+    """The result of DescribeCollection. `schema` includes the dynamic field."""
 
     database: str
     database_id: int
@@ -128,20 +131,20 @@ class CollectionReply(msgspec.Struct, frozen=True, kw_only=True):
     created_timestamp: int
     updated_timestamp: int
     loaded_percentage: int = -1
-    """-1 not loaded, else 0..100."""
+    """Load progress from 0 to 100, or -1 if not loaded."""
     full_partition_ids: tuple[int, ...] = ()
-    """Partitions that take no more rows, as a disk quota is reached."""
+    """Partitions that reject inserts because a disk quota is reached."""
 
 
 class PartitionReply(msgspec.Struct, frozen=True, kw_only=True):
-    """One partition and its load state (-1 not loaded, else 0..100)."""
+    """A partition and its load progress (0 to 100, or -1 if not loaded)."""
 
     info: PartitionInfo
     loaded_percentage: int = -1
 
 
 class LoadState(msgspec.Struct, frozen=True):
-    """`percentage`: 0..100."""
+    """Load status, with `percentage` from 0 to 100."""
 
     state: LoadStatus
     percentage: int
@@ -149,13 +152,13 @@ class LoadState(msgspec.Struct, frozen=True):
 
 # --- aliases and databases ------------------------------------------------------------------------------------------
 class AliasRequest(CollectionRequest, frozen=True, kw_only=True):
-    """`collection` is empty for drop and describe."""
+    """A request about an alias. `collection` is empty for drop and describe."""
 
     alias: str = ""
 
 
 class AliasReply(msgspec.Struct, frozen=True):
-    """An alias and what it names."""
+    """An alias and its target collection."""
 
     database: str
     alias: str
@@ -163,14 +166,14 @@ class AliasReply(msgspec.Struct, frozen=True):
 
 
 class DatabaseRequest(Request, frozen=True, kw_only=True):
-    """Create, drop, describe, alter a database."""
+    """Creates, drops, describes or alters a database."""
 
     properties: dict[str, str] = {}
     delete_keys: tuple[str, ...] = ()
 
 
 class DatabaseReply(msgspec.Struct, frozen=True):
-    """One database. `is_full`: none of its collections takes more rows, as a disk quota is reached."""
+    """A database. `is_full` means that all its collections reject inserts because a disk quota is reached."""
 
     name: str
     database_id: int
@@ -181,14 +184,14 @@ class DatabaseReply(msgspec.Struct, frozen=True):
 
 # --- users ----------------------------------------------------------------------------------------------------------
 class UserRequest(Request, frozen=True, kw_only=True):
-    """About one user; empty: all of them. `with_roles`: say which each has."""
+    """A request about one user, or all users if `user` is empty. `with_roles` includes each user's roles."""
 
     user: str
     with_roles: bool = False
 
 
 class NewUserRequest(UserRequest, frozen=True, kw_only=True):
-    """A user and the first password."""
+    """Creates a user with an initial password."""
 
     password: str
     description: str = ""
@@ -198,8 +201,10 @@ class NewUserRequest(UserRequest, frozen=True, kw_only=True):
 
 
 class PasswordRequest(NewUserRequest, frozen=True, kw_only=True):
-    """`old_password`: the one that holds until now. An empty description leaves the old one; with it and without any
-    password, nothing else changes."""
+    """Changes a password; `old_password` is the current one.
+
+    An empty description keeps the existing one. A request with a description and no passwords changes only that.
+    """
 
     old_password: str
 
@@ -208,7 +213,7 @@ class PasswordRequest(NewUserRequest, frozen=True, kw_only=True):
 
 # --- indexes --------------------------------------------------------------------------------------------------------
 class CreateIndexRequest(CollectionRequest, frozen=True, kw_only=True):
-    """`params`: extra_params with the JSON `params` value merged flat."""
+    """Creates an index. `params` is extra_params with the nested JSON `params` flattened into it."""
 
     field: str
     index_name: str = ""
@@ -216,14 +221,14 @@ class CreateIndexRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class IndexRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Describe or drop by index name, by field, or all."""
+    """Describes or drops indexes, selected by name, by field, or all."""
 
     field: str = ""
     index_name: str = ""
 
 
 class IndexReply(msgspec.Struct, frozen=True, kw_only=True):
-    """Definition and progress."""
+    """An index's definition and build progress."""
 
     index_id: int
     name: str
@@ -238,8 +243,11 @@ class IndexReply(msgspec.Struct, frozen=True, kw_only=True):
 
 # --- writes ---------------------------------------------------------------------------------------------------------
 class IncomingField(msgspec.Struct, frozen=True, kw_only=True):
-    """One column as sent. `column` has one entry per row (compressed nullable payloads are already expanded);
-    `column.valid` is None when no validity was sent. Dense vectors: (rows, width) in the type's storage dtype."""
+    """One column of a write request.
+
+    `column` has one entry per row (compact nullable payloads are already expanded); `column.valid` is None if no
+    validity was sent. Dense vectors have shape (rows, width) in the type's storage dtype.
+    """
 
     name: str
     data_type: DataType
@@ -256,11 +264,11 @@ class FieldOperation(IntEnum):
     APPEND = 1
     REMOVE = 2
     REPLACE_AT = 3
-    """Only what stands at a path in the field is replaced."""
+    """Replaces only the value at a path within the field."""
 
 
 class FieldUpdate(msgspec.Struct, frozen=True):
-    """What is to be done to a field. `path`: a place in it, for REPLACE_AT."""
+    """The operation to apply to a field. `path` is the location for REPLACE_AT."""
 
     field: str
     operation: FieldOperation
@@ -275,7 +283,7 @@ class Comparison(IntEnum):
 
 
 class MissingRow(IntEnum):
-    """What a conditional upsert does with a key that is not there, numbered as on the wire."""
+    """What a conditional upsert does with a key that does not exist, numbered as on the wire."""
 
     INSERT = 0
     SKIP = 1
@@ -283,7 +291,7 @@ class MissingRow(IntEnum):
 
 
 class WriteCondition(msgspec.Struct, frozen=True):
-    """Rows are written only where the sent value of `field`, an integer, compares so to the stored one."""
+    """A row is written only if the sent value of the integer `field` satisfies `comparison` against the stored value."""
 
     field: str
     comparison: Comparison
@@ -291,8 +299,7 @@ class WriteCondition(msgspec.Struct, frozen=True):
 
 
 class InsertRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Insert or upsert. `schema_timestamp` 0 means the client did not say. `updates` and `condition` are of partial
-    upserts."""
+    """An insert or upsert. `schema_timestamp` is 0 if not sent. `updates` and `condition` apply to partial upserts."""
 
     partition: str = ""
     fields: tuple[IncomingField, ...] = ()
@@ -304,12 +311,12 @@ class InsertRequest(CollectionRequest, frozen=True, kw_only=True):
 
     @property
     def is_partial(self) -> bool:
-        """Whether fields that are left out stay as they are: as `partial_update` says, or as the rest implies."""
+        """Whether omitted fields keep their values, as set by `partial_update` or implied by `updates` or `condition`."""
         return self.partial_update or self.condition is not None or any(one.operation for one in self.updates)
 
 
 class DeleteRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Delete by filter text; `pk in [...]` is what pymilvus makes of ids."""
+    """Deletes by filter expression. pymilvus turns a list of ids into `pk in [...]`."""
 
     partition: str = ""
     filter: str = ""
@@ -318,8 +325,11 @@ class DeleteRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class MutationReply(msgspec.Struct, frozen=True, kw_only=True):
-    """`keys` in row order (None for deletes by filter); `timestamp` feeds Session reads. `written`: which rows of a
-    conditional upsert were written, whose keys these are."""
+    """The result of a write.
+
+    `keys` are in row order (None for a delete by filter). `timestamp` is used by Session reads. For a conditional
+    upsert, `written` tells which rows were written, and `keys` covers only those.
+    """
 
     keys: Column | None
     written: np.ndarray | None = None
@@ -331,7 +341,7 @@ class MutationReply(msgspec.Struct, frozen=True, kw_only=True):
 
 # --- reads ----------------------------------------------------------------------------------------------------------
 class Consistency(msgspec.Struct, frozen=True):
-    """As the client sent it; `use_default` takes the collection's level."""
+    """The consistency options as sent. `use_default` selects the collection's level."""
 
     level: ConsistencyLevel = ConsistencyLevel.BOUNDED
     guarantee_timestamp: int = 0
@@ -339,15 +349,17 @@ class Consistency(msgspec.Struct, frozen=True):
 
 
 class FunctionScore(msgspec.Struct, frozen=True):
-    """Functions that change the scores of hits, and how they are combined, as sent."""
+    """Functions that rescore hits, and the parameters for combining them, as sent."""
 
     functions: tuple[FunctionSchema, ...]
     params: dict[str, str] = {}
 
 
 class ChainOperation(msgspec.Struct, frozen=True, kw_only=True):
-    """One operation of a function chain as sent. `function` computes something of `arguments`, which name columns, and
-    of `constants`, by `function_params`."""
+    """One function chain operation as sent.
+
+    `function` takes the columns named in `arguments` and the `constants`, and is configured by `function_params`.
+    """
 
     name: str
     params: dict[str, Any] = {}
@@ -359,14 +371,14 @@ class ChainOperation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FunctionChain(msgspec.Struct, frozen=True):
-    """Operations on the hits of a search, where `stage` says."""
+    """Operations to apply to the hits of a search at the given `stage`."""
 
     stage: int
     operations: tuple[ChainOperation, ...]
 
 
 class NamedOrder(msgspec.Struct, frozen=True):
-    """Something to be ordered by; `direction` is asc or desc."""
+    """A sort key by name; `direction` is asc or desc."""
 
     name: str
     direction: str = "asc"
@@ -374,7 +386,7 @@ class NamedOrder(msgspec.Struct, frozen=True):
 
 
 class BucketMetric(msgspec.Struct, frozen=True):
-    """`function` of the values that a bucket's hits have in a field, or of their `_score`; of `*` it counts hits."""
+    """A per-bucket aggregate: `function` over a field or `_score` of the bucket's hits. The field `*` counts hits."""
 
     alias: str
     function: str
@@ -382,9 +394,11 @@ class BucketMetric(msgspec.Struct, frozen=True):
 
 
 class BucketLevel(msgspec.Struct, frozen=True, kw_only=True):
-    """Hits are put in buckets of equal values of `fields`; `size` buckets of each bucket of the level above are kept,
-    in `order` (`_count`, `_key` or a metric). `top_hits` of each are shown (None: none), sorted by fields or `_score`.
-    At least `search_size` buckets are looked for."""
+    """One level of a bucket aggregation: hits are bucketed by equal values of `fields`.
+
+    `size` buckets are kept per parent bucket, sorted by `order` (`_count`, `_key` or a metric). Each returns `top_hits`
+    hits (None: no hits), sorted by fields or `_score`. The search looks for at least `search_size` buckets.
+    """
 
     fields: tuple[str, ...]
     size: int
@@ -396,12 +410,14 @@ class BucketLevel(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SearchRequest(CollectionRequest, frozen=True, kw_only=True):
-    """`queries`: (n, width) array in the placeholder's storage dtype; `query_type` its vector type. With `ids` the
-    vectors of these rows are searched instead.
-    `params`: search_params as sent (string to string), the JSON inside `params` untouched. `highlighter`: the
-    parameters by which words are marked in the hits, None where none are. `aggregation`: the levels of buckets that the
-    answer consists of instead of hits. `pattern`: searches of one vector each that differ in it alone have the same
-    number; 0 where nobody knows of such ones."""
+    """A vector search.
+
+    `queries` is an (n, width) array in the placeholder's storage dtype, and `query_type` is its vector type. With
+    `ids`, the stored vectors of those rows are the queries instead. `params` is search_params as sent (string to
+    string), with the JSON inside `params` left unparsed. `highlighter` holds the highlighting parameters, or None.
+    `aggregation` lists the bucket levels to return instead of hits. `pattern` is a number shared by single-vector
+    searches that differ only in the vector, or 0 if none is known.
+    """
 
     queries: np.ndarray
     query_type: DataType
@@ -421,8 +437,10 @@ class SearchRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Several searches whose hits are fused. `rank_params` as sent; partitions, output fields and freshness of the
-    single searches do not count."""
+    """Several searches whose hits are fused.
+
+    `rank_params` is as sent. The partitions, output fields and consistency of the individual searches are ignored.
+    """
 
     requests: tuple[SearchRequest, ...]
     rank_params: dict[str, str] = {}
@@ -434,7 +452,7 @@ class HybridSearchRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Scalar retrieval. `params`: query_params as sent."""
+    """A scalar query. `params` is query_params as sent."""
 
     partitions: tuple[str, ...] = ()
     filter: str = ""
@@ -445,23 +463,26 @@ class QueryRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class OutgoingField(msgspec.Struct, frozen=True):
-    """A result column and the schema entry that describes it (for `count(*)` a made-up INT64 field)."""
+    """A result column and its field schema (a synthetic INT64 field for `count(*)`)."""
 
     field: FieldSchema
     column: Column
 
 
 class FieldHighlights(msgspec.Struct, frozen=True):
-    """Of each hit the fragments of a field in which words are marked."""
+    """The highlighted fragments of one field, for each hit."""
 
     field: str
     fragments: tuple[tuple[str, ...], ...]
 
 
 class BucketsReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The buckets of one level, those of a parent together: `per_parent` (int64) says how many belong to each bucket of
-    the level above, or to each query. `counts`: the hits in each. Metrics are named by their aliases. Of the hits that
-    are shown, `per_bucket` of each, there are keys, scores and fields."""
+    """The buckets of one aggregation level, grouped by parent.
+
+    `per_parent` (int64) is the number of buckets under each parent bucket, or under each query at the top level.
+    `counts` is the number of hits in each bucket. Metrics are named by their aliases. `per_bucket` is the number of top
+    hits of each bucket, described by `hit_keys`, `scores` and `fields`.
+    """
 
     per_parent: np.ndarray
     keys: tuple[OutgoingField, ...]
@@ -474,9 +495,11 @@ class BucketsReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SearchReply(msgspec.Struct, frozen=True, kw_only=True):
-    """Hits of all queries one after another: `counts` (n,) int64 says how many belong to each; `elements` int64 (hits,)
-    is the place of each in its list where elements were searched. `groups`: what the hits' groups have in common, one
-    column for each field. `buckets`: one for each level of an aggregation, which has no hits of its own."""
+    """The hits of all queries, concatenated. `counts` (n,) int64 is the number of hits per query.
+
+    `elements` (hits,) int64 is each hit's array index in an element-level search. `groups` has one column of group
+    values per grouping field. `buckets` has one entry per aggregation level; an aggregation returns no top-level hits.
+    """
 
     collection: str
     primary_field: str
@@ -496,8 +519,11 @@ class SearchReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class QueryReply(msgspec.Struct, frozen=True, kw_only=True):
-    """Columns of the matching rows, primary key included. `element_places`: of a filter that means elements of a struct
-    array, for each row the places of those (large_list of int64)."""
+    """The columns of the matching rows, including the primary key.
+
+    For an element-level filter on a struct array, `element_places` holds the indexes of each row's matching elements
+    (large_list of int64).
+    """
 
     collection: str
     primary_field: str
@@ -509,14 +535,17 @@ class QueryReply(msgspec.Struct, frozen=True, kw_only=True):
 
 # --- flush and compaction -------------------------------------------------------------------------------------------
 class FlushRequest(Request, frozen=True, kw_only=True):
-    """Seal everything written so far in these collections (all of the database where none is named)."""
+    """Seals everything written so far in these collections, or in the whole database if none is named."""
 
     collections: tuple[str, ...] = ()
 
 
 class FlushedCollection(msgspec.Struct, frozen=True):
-    """`timestamp`: everything up to it was asked to be sealed; `segment_ids`: segments sealed by or before the call,
-    and the negative id of the collection while some of its rows are still being sealed."""
+    """The flush result of one collection. The flush covers all writes up to `timestamp`.
+
+    `segment_ids` lists the segments sealed by or before the call, plus the negated collection id while some rows are
+    still being sealed.
+    """
 
     collection: str
     segment_ids: tuple[int, ...]
@@ -525,17 +554,21 @@ class FlushedCollection(msgspec.Struct, frozen=True):
 
 
 class FlushStateRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Whether everything up to `timestamp` is sealed (0: all that was asked to be). Without a collection: whether what
-    `segment_ids` of a `FlushedCollection` stand for is."""
+    """Asks whether everything up to `timestamp` is sealed (0: everything that a flush requested).
+
+    Without a collection, it asks about the `segment_ids` of a `FlushedCollection`.
+    """
 
     timestamp: int = 0
     segment_ids: tuple[int, ...] = ()
 
 
 class CompactRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Rewrite all segments now, into few and large ones without deleted rows; `major`: deal out all rows by the
-    clustering key, if any. `deletes_only`: only those segments whose rows may have been deleted since.
-    `target_bytes`: no new segment is to be much larger (0: as large as any)."""
+    """Compacts all segments now into a few large ones without deleted rows.
+
+    `major` repartitions all rows by the clustering key, if there is one. `deletes_only` rewrites only segments that may
+    have newly deleted rows. `target_bytes` is the approximate maximum size of a new segment (0: the usual maximum).
+    """
 
     major: bool = False
     deletes_only: bool = False
@@ -543,14 +576,14 @@ class CompactRequest(CollectionRequest, frozen=True, kw_only=True):
 
 
 class CompactReply(msgspec.Struct, frozen=True):
-    """-1 and 0 when there is nothing to do."""
+    """The started compaction. The id is -1 and the plan count 0 if there is nothing to compact."""
 
     compaction_id: int
     plan_count: int
 
 
 class CompactionState(msgspec.Struct, frozen=True):
-    """How many of its plans are under way and done; `merges`: segments and what each became."""
+    """A compaction's plan counts by state. `merges` lists (source segment ids, target segment id)."""
 
     state: CompactionStatus
     executing: int = 0

@@ -1,4 +1,4 @@
-"""Groups of query nodes, as users define them and are told of them."""
+"""Value types for resource groups, the named groups of query nodes."""
 
 from __future__ import annotations
 
@@ -9,16 +9,17 @@ import msgspec
 from elanus.model.requests import CollectionRequest
 
 DEFAULT_RESOURCE_GROUP: Final = "__default_resource_group"
-"""Always there; holds the nodes that no other group wants."""
+"""Always exists, and holds the nodes that no other group needs."""
 DEFAULT_GROUP_NODES_MAX: Final = 1_000_000
-"""Limit of the default group until somebody sets another, and what is told as its capacity."""
+"""The default group's node limit until it is reconfigured, also reported as its capacity."""
 RESOURCE_GROUP_COUNT_MAX: Final = 1024
 
 
 class ResourceGroupConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a group wants: at least `node_count_min` nodes, at most `node_count_max`, each with all of `node_labels`.
-    Missing nodes are taken from the groups in `transfer_from` first; nodes too many go to those in `transfer_to`
-    first."""
+    """A group's desired size: `node_count_min` to `node_count_max` nodes, each with all of `node_labels`.
+
+    Missing nodes are taken first from the groups in `transfer_from`; surplus nodes go first to those in `transfer_to`.
+    """
 
     node_count_min: int = 0
     node_count_max: int = 0
@@ -32,25 +33,25 @@ DEFAULT_GROUP_CONFIG: Final = ResourceGroupConfig(node_count_max=DEFAULT_GROUP_N
 
 # --- requests -------------------------------------------------------------------------------------------------------
 class ResourceGroupRequest(msgspec.Struct, frozen=True):
-    """Drop or describe one."""
+    """Drops or describes a resource group."""
 
     name: str
 
 
 class CreateResourceGroupRequest(ResourceGroupRequest, frozen=True):
-    """An empty group unless the configuration says otherwise."""
+    """Creates a resource group, which is empty by default."""
 
     config: ResourceGroupConfig = ResourceGroupConfig()
 
 
 class UpdateResourceGroupsRequest(msgspec.Struct, frozen=True):
-    """Configurations by name, all of which take effect or none."""
+    """Atomically updates the configurations of several groups, by name."""
 
     configs: dict[str, ResourceGroupConfig]
 
 
 class TransferNodesRequest(msgspec.Struct, frozen=True):
-    """Let `target` want so many nodes more, and `source` so many fewer."""
+    """Moves `node_count` nodes from the desired size of `source` to that of `target`."""
 
     source: str
     target: str
@@ -58,7 +59,7 @@ class TransferNodesRequest(msgspec.Struct, frozen=True):
 
 
 class TransferReplicasRequest(CollectionRequest, frozen=True, kw_only=True):
-    """So many replicas of a loaded collection go from one group to another."""
+    """Moves `replica_count` replicas of a loaded collection from one group to another."""
 
     source: str
     target: str
@@ -74,8 +75,11 @@ class GroupNode(msgspec.Struct, frozen=True):
 
 
 class ResourceGroupReply(msgspec.Struct, frozen=True, kw_only=True):
-    """A group as it is. By collection name: `replicas` that belong to it; `outgoing`, nodes of other groups that still
-    serve these; `incoming`, nodes of this one that still serve replicas of others."""
+    """The current state of a resource group.
+
+    Per collection name, `replicas` counts the group's replicas, `outgoing` the nodes of other groups that still serve
+    them, and `incoming` the nodes of this group that still serve other groups' replicas.
+    """
 
     name: str
     config: ResourceGroupConfig
@@ -86,15 +90,17 @@ class ResourceGroupReply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShardReplica(msgspec.Struct, frozen=True):
-    """`node_id`: the streaming node that serves the shard, 0 where none does now."""
+    """A shard of a replica. `node_id` is the streaming node that serves it, or 0 if none does now."""
 
     vchannel: str
     node_id: int
 
 
 class ReplicaReply(msgspec.Struct, frozen=True, kw_only=True):
-    """A replica of a loaded collection, with the query nodes that it may lie on. `replica_id` is its own within the
-    collection. `outside`: how many of these nodes belong to another group, by its name."""
+    """A replica of a loaded collection, and the query nodes it may be placed on.
+
+    `replica_id` is unique within the collection. `outside` counts the nodes that belong to other groups, by group name.
+    """
 
     replica_id: int
     collection_id: int

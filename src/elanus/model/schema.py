@@ -13,16 +13,19 @@ from elanus.model.types import DataType
 FIRST_USER_FIELD_ID: Final = 100
 DYNAMIC_FIELD_NAME: Final = "$meta"
 DYNAMIC_FIELD_PROPERTY: Final = "dynamicfield.enabled"
-"""Of a collection, by which the field comes and goes."""
+"""The collection property that adds or removes the dynamic field."""
 CONSISTENCY_PROPERTY: Final = "consistency_level"
-"""By which the level of a collection changes; it is kept as that, not as a property."""
+"""The property that changes a collection's consistency level. It is stored as the level, not as a property."""
 DEFAULT_DATABASE: Final = "default"
 DEFAULT_PARTITION: Final = "_default"
 
 
 class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One field. `default` is a plain bool, int, float, str or bytes; None means no default. `element_nullable`: the
-    elements of an array, or of a list of vectors, may be null."""
+    """One field of a collection.
+
+    `default` is a plain bool, int, float, str or bytes; None means no default. `element_nullable` allows null elements
+    in an array or vector array.
+    """
 
     field_id: int
     name: str
@@ -42,33 +45,33 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def struct_name(self) -> str:
-        """The struct array that a field named `struct[sub]` is part of; empty for all others."""
+        """The struct array of a sub-field named `struct[sub]`; empty for other fields."""
         base, bracket, _ = self.name.partition("[")
         return base if bracket else ""
 
     @property
     def part_name(self) -> str:
-        """`sub` of a field named `struct[sub]`."""
+        """The `sub` of a sub-field named `struct[sub]`."""
         return self.name[len(self.struct_name) + 1 : -1]
 
     @property
     def holds_terms(self) -> bool:
-        """Whether it is the output of BM25: how often each term stands in a text."""
+        """Whether the field is the output of a BM25 function: term frequencies."""
         return self.is_function_output and self.data_type is DataType.SPARSE_FLOAT_VECTOR
 
     @property
     def holds_signatures(self) -> bool:
-        """Whether it is the output of MinHash: how much of a text is in another."""
+        """Whether the field is the output of a MinHash function: signatures that estimate text overlap."""
         return self.is_function_output and self.data_type is DataType.BINARY_VECTOR
 
     @property
     def dimension(self) -> int:
-        """`dim` of a dense vector field; 0 where there is none."""
+        """The `dim` of a dense vector field; 0 for other fields."""
         return int(self.type_params.get("dim", 0))
 
     @property
     def width(self) -> int:
-        """How many numbers hold a dense vector: a byte holds eight dimensions of a binary one."""
+        """Array entries per dense vector. A binary vector packs eight dimensions into a byte."""
         return self.dimension // 8 if self.data_type is DataType.BINARY_VECTOR else self.dimension
 
     @property
@@ -78,7 +81,7 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def max_length_allowed(self) -> int:
-        """The largest `max_length` that a field of this type may name."""
+        """The upper limit on `max_length` for this field type."""
         return TEXT_BYTES_MAX if self.data_type is DataType.TEXT else VARCHAR_BYTES_MAX
 
     @property
@@ -88,8 +91,10 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FunctionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What computes fields of each row from others, or ranks hits. `function_type`: see `types.FunctionType`, whose
-    numbers clients may exceed."""
+    """A function that computes fields of each row from other fields, or reranks hits.
+
+    `function_type` is a `types.FunctionType` value, but clients may send unknown numbers.
+    """
 
     function_id: int
     name: str
@@ -101,8 +106,10 @@ class FunctionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class StructSchema(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An array of structs. Its parts are fields of the collection, named `struct[sub]`, of equal length in each row.
-    With `nullable` a row may have no array, and then none of the parts."""
+    """A struct array. Its sub-fields are collection fields named `struct[sub]`, with equal lengths in each row.
+
+    With `nullable`, a row's array may be null, and then all its sub-fields are.
+    """
 
     field_id: int
     name: str
@@ -112,8 +119,10 @@ class StructSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Fields in order, the dynamic field included (last, `is_dynamic`). `last_field_id`: the highest id that a field
-    has had, once one was dropped; before that the fields tell."""
+    """A collection's schema. `fields` are in order, with the dynamic field (`is_dynamic`) last.
+
+    `last_field_id` is the highest field id ever used. It is set on the first drop; until then `fields` implies it.
+    """
 
     name: str
     fields: tuple[FieldSchema, ...]
@@ -126,8 +135,7 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def next_field_id(self) -> int:
-        """An id that no field has, and none ever had: what files and logs hold by an id is never taken for another
-        field's."""
+        """A field id that was never used, so that data in files and logs is never attributed to the wrong field."""
         structs = (struct.field_id for struct in self.structs)
         return 1 + max(self.last_field_id, *(field.field_id for field in self.fields), *structs)
 
@@ -138,7 +146,7 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def dynamic(self) -> FieldSchema | None:
-        """The hidden JSON field of undeclared keys."""
+        """The hidden JSON field that stores undeclared keys, if enabled."""
         return next((field for field in self.fields if field.is_dynamic), None)
 
     @property
@@ -152,11 +160,11 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
         return tuple(field for field in self.fields if field.data_type.is_vector)
 
     def fields_of(self, struct: str) -> tuple[FieldSchema, ...]:
-        """The parts of a struct array, in order."""
+        """Return the sub-fields of a struct array, in order."""
         return tuple(field for field in self.fields if field.struct_name == struct)
 
     def without(self, field_ids: Collection[int]) -> CollectionSchema:
-        """The schema without these fields and structs, whose ids are never given again."""
+        """Return the schema without these fields and structs. Their ids are never reused."""
         return msgspec.structs.replace(
             self,
             fields=tuple(field for field in self.fields if field.field_id not in field_ids),
@@ -165,9 +173,7 @@ class CollectionSchema(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
     def field(self, name: str) -> FieldSchema | None:
-        """The field of that name."""
         return next((field for field in self.fields if field.name == name), None)
 
     def field_by_id(self, field_id: int) -> FieldSchema | None:
-        """The field of that id."""
         return next((field for field in self.fields if field.field_id == field_id), None)

@@ -1,4 +1,4 @@
-"""Changes of a schema whose collection has rows, as clients ask for them. Ids are the coordinator's to give."""
+"""Online schema changes as clients request them. The coordinator assigns the ids."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from elanus.model.schema import FieldSchema, FunctionSchema, StructSchema
 
 
 class AddFunctionField(msgspec.Struct, frozen=True, kw_only=True):
-    """A function comes with the field that it fills and that field's index."""
+    """Adds a function with its output field and that field's index."""
 
     field: FieldSchema
     function: FunctionSchema
@@ -20,33 +20,33 @@ class AddFunctionField(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AddStruct(msgspec.Struct, frozen=True):
-    """An array of structs comes; `parts` are named `struct[sub]`."""
+    """Adds a struct array. Its sub-fields, `parts`, are named `struct[sub]`."""
 
     struct: StructSchema
     parts: tuple[FieldSchema, ...]
 
 
 class AddPart(msgspec.Struct, frozen=True):
-    """A further part comes to an array of structs; it is named `struct[sub]`."""
+    """Adds a sub-field, named `struct[sub]`, to a struct array."""
 
     part: FieldSchema
 
 
 class DropField(msgspec.Struct, frozen=True):
-    """A field goes, an array of structs or a part of one, with its indexes; by id where no name is given."""
+    """Drops a field, struct array or sub-field, with its indexes. Selected by id if `name` is empty."""
 
     name: str = ""
     field_id: int = 0
 
 
 class DropFunctionField(msgspec.Struct, frozen=True):
-    """A function goes with the fields that it fills, and their indexes."""
+    """Drops a function with its output fields and their indexes."""
 
     name: str
 
 
 class AddIndexedField(msgspec.Struct, frozen=True, kw_only=True):
-    """A field that no function fills comes with its index."""
+    """Adds a field that is not a function output, together with its index."""
 
     field: FieldSchema
     index_name: str = ""
@@ -57,6 +57,6 @@ SchemaChange: TypeAlias = AddFunctionField | AddStruct | DropField | DropFunctio
 
 
 class ChangeSchemaRequest(CollectionRequest, frozen=True, kw_only=True):
-    """One of them."""
+    """Applies one schema change to a collection."""
 
     change: SchemaChange

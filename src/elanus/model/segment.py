@@ -1,11 +1,11 @@
-"""Sealed segments and the shard manifest that names them.
+"""Sealed segment metadata and the shard manifest that lists it.
 
-The manifest is the shard's truth about sealed data: one immutable object, found through one pointer key in the meta
-store that moves by compare-and-set. A view of the shard at position n is a function of a manifest M and n:
-M's segments, the growing rows with M.flushed_through < position <= n, and all deletes up to n.
+The manifest is the source of truth for a shard's sealed data: one immutable object, referenced by a pointer key in the
+meta store that is updated by compare-and-set. The shard's view at position n is determined by a manifest M and n: M's
+segments, the growing rows with M.flushed_through < position <= n, and all deletes up to n.
 
-A flush seals everything the shard holds up to one position, rows and deletes alike, so that `flushed_through` is one
-position for rows and deletes of all partitions.
+A flush seals all of the shard's rows and deletes up to one position, so `flushed_through` is a single position for rows
+and deletes in all partitions.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from elanus.model.channel import ORIGIN, Position
 
 RANGE_CHARACTERS_MAX: Final = 64
-"""What a range keeps of a string; longer ones are cut."""
+"""Strings in min/max statistics are truncated to this length."""
 
 
 class FileRef(msgspec.Struct, frozen=True):
@@ -29,8 +29,10 @@ class FileRef(msgspec.Struct, frozen=True):
 
 
 class TextFile(msgspec.Struct, frozen=True):
-    """A file of nothing but texts, each of another row; see `segment.texts`. `unpacked_bytes`: what they take in
-    memory; 0 where they are not packed."""
+    """A file of TEXT values, one per row; see `segment.formats.text_files`.
+
+    `unpacked_bytes` is their uncompressed size, or 0 if the file is not compressed.
+    """
 
     file: FileRef
     text_count: int
@@ -38,13 +40,15 @@ class TextFile(msgspec.Struct, frozen=True):
 
     @property
     def text_bytes(self) -> int:
-        """What its texts take in memory."""
+        """The in-memory size of the values."""
         return self.unpacked_bytes or self.file.size_bytes
 
 
 class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A built index of one segment. `resolved_type` is the concrete type behind AUTOINDEX, `version` that of the type's
-    file format."""
+    """A built index of one segment.
+
+    `resolved_type` is the concrete type behind AUTOINDEX, and `version` is that type's file format version.
+    """
 
     index_id: int
     field_id: int
@@ -56,8 +60,7 @@ class IndexFile(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ValueRange(msgspec.Struct, frozen=True, array_like=True):
-    """The least and the greatest value of a scalar field in a segment, both None where it has none; and whether some
-    row has none."""
+    """Min/max statistics of a scalar field in a segment. Both are None if the field has only nulls."""
 
     lowest: bool | int | float | str | None
     highest: bool | int | float | str | None
@@ -65,13 +68,15 @@ class ValueRange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Region(msgspec.Struct, frozen=True, array_like=True):
-    """Where the vectors of a field lie in a segment: each is in one of some balls. `codes`: the balls' centres one
-    after the other, a signed byte for each number, to be multiplied by the centre's of `scales`. `radii`: how far the
-    farthest vector of a ball is from its centre. `cosines`: the least that one has with it. `counts`: how many there
-    are.
+    """Bounding spheres that together contain all of a segment's vectors of one field.
 
-    `order_id`: of the cells by which the rows were dealt out (`Cells`), of which those from `first_cell` to `last_cell`
-    are here; 0 where they were not."""
+    `codes` holds the concatenated sphere centres, quantized to one int8 per dimension, each to be multiplied by its
+    entry in `scales`. Per sphere, `radii` is the largest distance from the centre, `cosines` the lowest cosine
+    similarity to the centre, and `counts` the number of vectors.
+
+    `order_id` identifies the `Cells` that the rows were partitioned by, or is 0 if they were not. This segment covers
+    `first_cell` to `last_cell`.
+    """
 
     codes: bytes = b""
     scales: tuple[float, ...] = ()
@@ -84,8 +89,10 @@ class Region(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Cells(msgspec.Struct, frozen=True):
-    """The parts of a vector field's space, in an order in which neighbours lie near one another. A vector belongs to
-    the cell whose centre is nearest to it; `centres` are float32 numbers, one centre after the other."""
+    """A partition of a vector space into cells, ordered so that consecutive cells are close to each other.
+
+    A vector belongs to the cell with the nearest centre. `centres` holds the concatenated float32 centres.
+    """
 
     order_id: int
     dimension: int
@@ -93,17 +100,18 @@ class Cells(msgspec.Struct, frozen=True):
 
 
 class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One sealed segment: rows of one partition, sorted by primary key, immutable.
+    """One immutable sealed segment: rows of one partition, sorted by primary key.
 
-    `clustered_by`: the field by whose values the rows were dealt out over segments; 0 where they were not.
-    `deletes_through`: every delete of the shard at or below this position has been folded in (rows dropped, or marked
-    with the delete's timestamp in the `deleted_at` column). `scalars` is a Parquet file of all non-vector columns plus
-    `timestamp` and `deleted_at`; `vectors` maps a field id to an Arrow IPC file, `texts` that of a TEXT field to the
-    files that hold its values. `scalar_bytes`: memory that the scalar columns take, decoded; 0 where that was not
-    written down. `bytes_max`: what a compaction was asked to keep within, which later merges keep to; 0 where none was.
-    `unfilled`: fields of functions in which some rows have nothing yet. `ranges`: of scalar fields by id; a read opens
-    no segment that they rule out. A field without one may hold anything. `regions`: of the clustering key, where that
-    is a vector field; a search opens no segment that they rule out.
+    - `deletes_through`: every delete of the shard up to this position has been applied, by dropping the row or by
+      recording the delete's timestamp in the `deleted_at` column.
+    - `scalars`: a Parquet file of all non-vector columns plus `timestamp` and `deleted_at`.
+    - `vectors`: an Arrow IPC file per field id. `texts`: the value files of each TEXT field.
+    - `scalar_bytes`: the decoded size of the scalar columns; 0 if not recorded.
+    - `clustered_by`: the field by which rows were partitioned across segments; 0 if none.
+    - `bytes_max`: the size limit requested of a compaction, which later merges respect; 0 if none.
+    - `unfilled`: function output fields that are not yet backfilled in some rows.
+    - `ranges`: min/max statistics by scalar field id, for pruning. A field without them may hold any value.
+    - `regions`: bounding spheres of a vector clustering key, for pruning searches.
     """
 
     segment_id: int
@@ -126,28 +134,31 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def text_files(self) -> list[FileRef]:
-        """Those of all TEXT fields."""
+        """The value files of all TEXT fields."""
         return [one.file for files in self.texts.values() for one in files]
 
     def text_bytes(self, field_id: int) -> int:
-        """What the texts of a TEXT field take in memory; 0 of any other."""
+        """Return the in-memory size of a TEXT field's values; 0 for other fields."""
         return sum(one.text_bytes for one in self.texts.get(field_id, ()))
 
     @property
     def data_files(self) -> tuple[FileRef, ...]:
-        """All files but indexes."""
+        """All files except indexes."""
         return (self.scalars, *self.vectors.values(), *self.text_files)
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all data files, indexes left out."""
+        """Total size of the data files, excluding indexes."""
         return sum(file.size_bytes for file in self.data_files)
 
 
 class OpenImport(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An import of files that is under way, with segments that no read sees yet. `groups`: numbers of the groups of
-    files whose rows are in them. Deletes above `after` stay in the manifest until it is over. `timestamp`: of all its
-    rows, that of a record above `after`; 0 until there is one."""
+    """An import in progress, whose segments are not yet visible to reads.
+
+    `groups` are the numbers of the file groups imported so far. Deletes after the position `after` stay in the manifest
+    until the import ends. `timestamp` applies to all its rows and is that of a record after `after`; it is 0 until such
+    a record exists.
+    """
 
     job_id: int
     after: Position
@@ -166,7 +177,7 @@ class DeleteFile(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """See the module's head. `version` grows by one with each commit; `token` names the commit uniquely."""
+    """A shard's sealed state. `version` increases by one per commit; `token` identifies the commit uniquely."""
 
     vchannel: str
     collection_id: int
@@ -183,19 +194,18 @@ class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):
     dropped_partitions: tuple[int, ...] = ()
     imports: tuple[OpenImport, ...] = ()
     expired_us: int = 0
-    """Rows whose own time had come by then may be gone."""
+    """Rows whose per-row TTL had expired by this time may have been removed."""
 
     def segment(self, segment_id: int) -> SegmentEntry | None:
-        """The entry of that id."""
         return next((entry for entry in self.segments if entry.segment_id == segment_id), None)
 
     def open_import(self, job_id: int) -> OpenImport | None:
-        """The import of that id, while it is under way."""
+        """Return the import with this id if it is still in progress."""
         return next((one for one in self.imports if one.job_id == job_id), None)
 
     @property
     def files(self) -> tuple[FileRef, ...]:
-        """All files it names."""
+        """All files that the manifest references."""
         named = [file.file for file in self.deletes]
         for entry in (*self.segments, *(entry for one in self.imports for entry in one.segments)):
             named += [*entry.data_files, *(index.file for index in entry.indexes)]

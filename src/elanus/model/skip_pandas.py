@@ -1,8 +1,8 @@
-"""Arrow without pandas.
+"""Stops pyarrow from importing pandas.
 
-pyarrow looks for pandas at its first conversion from or to NumPy and, finding it (pymilvus brings it along), imports
-it: 0.6 s and 60 MB for nothing. It looks once and remembers, so it is made to look while pandas is hidden. A later
-`to_pandas` looks again and finds it.
+On its first conversion from or to NumPy, pyarrow imports pandas if it is installed (pymilvus depends on it), which
+wastes 0.6 s and 60 MB. It checks once and caches the result, so this module triggers the check while pandas is hidden.
+A later `to_pandas` checks again and finds it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import pyarrow as pa
 
 
 class _Hidden(MetaPathFinder):
-    """Answers that there is no pandas."""
+    """A meta path finder that reports pandas as missing."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -28,7 +28,7 @@ class _Hidden(MetaPathFinder):
 
 
 def leave_pandas_out() -> None:
-    """Call once before the first conversion; does nothing where pandas is loaded already."""
+    """Trigger pyarrow's check with pandas hidden. Call before the first conversion; a no-op if pandas is imported."""
     if "pandas" in sys.modules:
         return
     finder = _Hidden()

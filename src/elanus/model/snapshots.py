@@ -1,4 +1,4 @@
-"""Snapshots of collections as values: what clients ask and are told."""
+"""Value types for collection snapshots: requests, replies and stored job state."""
 
 from __future__ import annotations
 
@@ -10,52 +10,55 @@ from elanus.model.requests import CollectionRequest, Request
 
 
 class SnapshotRequest(CollectionRequest, frozen=True, kw_only=True):
-    """A snapshot, by its collection and its name among those of the collection."""
+    """A request about one snapshot, identified by its collection and name."""
 
     name: str
 
 
 class CreateSnapshotRequest(SnapshotRequest, frozen=True, kw_only=True):
-    """`protection_s`: how long its segments were to be left as they are; a snapshot keeps its own files anyway."""
+    """Creates a snapshot.
+
+    `protection_s` is how long its segments should be spared from compaction; a snapshot retains its files regardless.
+    """
 
     description: str = ""
     protection_s: int = 0
 
 
 class PinSnapshotRequest(SnapshotRequest, frozen=True, kw_only=True):
-    """Refuse to drop it for so long; 0: for an hour."""
+    """Prevents the snapshot from being dropped for `ttl_s` seconds; 0 means one hour."""
 
     ttl_s: int = 0
 
 
 class RestoreSnapshotRequest(SnapshotRequest, frozen=True, kw_only=True):
-    """Make a new collection of it; the database is the snapshot's where none is named."""
+    """Restores a snapshot as a new collection, by default in the snapshot's database."""
 
     new_database: str = ""
     new_name: str
 
 
 class ExportSnapshotRequest(SnapshotRequest, frozen=True, kw_only=True):
-    """Copy it to a place: a folder of the server's store, or a URL that the operator allows."""
+    """Copies a snapshot to `place`: a directory in the server's store, or a URL that the operator allows."""
 
     place: str
 
 
 class RestoreExternalRequest(Request, frozen=True, kw_only=True):
-    """Make a new collection of a snapshot that was exported. `file`: where its export said that it is."""
+    """Restores an exported snapshot as a new collection. `file` is the location that the export reported."""
 
     new_name: str
     file: str
 
 
 class RestoreJobsRequest(CollectionRequest, frozen=True, kw_only=True):
-    """Jobs that restore snapshots: of a collection, of a database where none is named, or the one of this id."""
+    """Selects the restore job `job_id`, or the restore jobs of a collection, or else of the database."""
 
     job_id: int | None = None
 
 
 class SnapshotReply(Request, frozen=True, kw_only=True):
-    """What is known of a snapshot. `location`: the object that names its files."""
+    """A snapshot's description. `location` is the object that lists its files."""
 
     name: str
     description: str
@@ -66,7 +69,7 @@ class SnapshotReply(Request, frozen=True, kw_only=True):
 
 
 class SnapshotRestoreState(StrEnum):
-    """How far such a job is, by the names that clients see."""
+    """The state of a restore job, with the names that clients see."""
 
     EXECUTING = "RestoreSnapshotExecuting"
     COMPLETED = "RestoreSnapshotCompleted"
@@ -74,7 +77,7 @@ class SnapshotRestoreState(StrEnum):
 
 
 class SnapshotJobReply(Request, frozen=True, kw_only=True):
-    """A job. Times in milliseconds since 1970; `ended_ms` 0 while it runs."""
+    """The status of a snapshot job. Times are Unix milliseconds; `ended_ms` is 0 while it runs."""
 
     job_id: int
     snapshot: str
@@ -86,18 +89,18 @@ class SnapshotJobReply(Request, frozen=True, kw_only=True):
 
     @property
     def took_ms(self) -> int:
-        """0 while it runs."""
+        """The job's duration, or 0 while it runs."""
         return max(0, self.ended_ms - self.started_ms)
 
 
 class SnapshotRestoreReply(SnapshotJobReply, frozen=True, kw_only=True):
-    """A job that makes a new collection, `collection`, of a snapshot."""
+    """The status of a job that restores a snapshot as the new collection `collection`."""
 
     state: SnapshotRestoreState
 
 
 class SnapshotExportState(StrEnum):
-    """How far the export of a snapshot is."""
+    """The state of a snapshot export."""
 
     EXECUTING = "ExportSnapshotExecuting"
     COMPLETED = "ExportSnapshotCompleted"
@@ -105,8 +108,7 @@ class SnapshotExportState(StrEnum):
 
 
 class SnapshotExportReply(SnapshotJobReply, frozen=True, kw_only=True):
-    """A job that copies a snapshot to another place; `file`: what a restore is told of it, good once it is
-    completed."""
+    """The status of an export job. `file` is the location to restore from, valid once the job has completed."""
 
     state: SnapshotExportState
     file_count: int
@@ -116,8 +118,10 @@ class SnapshotExportReply(SnapshotJobReply, frozen=True, kw_only=True):
 
 
 class SnapshotExport(msgspec.Struct, frozen=True, kw_only=True):
-    """What a snapshot remembers of its copy to another place. `file`: where the copy is described, which is written
-    last. `reason`: why it failed."""
+    """The stored state of a snapshot export.
+
+    `file` is the location of the export's manifest, which is written last. `reason` is the failure reason.
+    """
 
     place: str
     file: str
@@ -129,15 +133,16 @@ class SnapshotExport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def state(self) -> SnapshotExportState:
-        """How far it is."""
         if not self.ended_ms:
             return SnapshotExportState.EXECUTING
         return SnapshotExportState.FAILED if self.reason else SnapshotExportState.COMPLETED
 
 
 class KeptSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """What makes a kept moment a snapshot. Names are those that the collection had. `pins`: by id, until when each
-    holds, in milliseconds since 1970. `exports`: the jobs, by id."""
+    """The metadata that makes a retained backup point a snapshot. Names are as of its creation.
+
+    `pins` maps a pin id to its expiry in Unix milliseconds. `exports` maps a job id to its export.
+    """
 
     name: str
     description: str
@@ -150,14 +155,16 @@ class KeptSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     exports: dict[int, SnapshotExport] = {}
 
     def is_pinned(self, now_ms: int) -> bool:
-        """Whether it must not be dropped."""
+        """Return whether an unexpired pin or a running export prevents dropping the snapshot."""
         is_leaving = any(export.state is SnapshotExportState.EXECUTING for export in self.exports.values())
         return is_leaving or any(until_ms > now_ms for until_ms in self.pins.values())
 
 
 class SnapshotRestore(msgspec.Struct, frozen=True, kw_only=True):
-    """What makes a restore a job of the coordinator's own. `file`: where a snapshot is described that comes from
-    elsewhere; then `snapshot_id` is 0. `reason`: why it failed."""
+    """The stored state of a restore that the coordinator runs as a job.
+
+    For an external snapshot, `file` is its manifest and `snapshot_id` is 0. `reason` is the failure reason.
+    """
 
     snapshot_id: int
     snapshot: str

@@ -1,4 +1,4 @@
-"""Hybrid timestamps: 46 bits of unix milliseconds above an 18-bit counter, as Milvus clients know them."""
+"""Hybrid timestamps in Milvus's format: 46 bits of Unix milliseconds above an 18-bit logical counter."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ TIMESTAMP_MAX: Final = (1 << 64) - 1
 
 
 def compose(unix_ms: int, counter: int = 0) -> int:
-    """The timestamp of `unix_ms` and `counter`."""
+    """Build a hybrid timestamp from its physical and logical parts."""
     return (unix_ms << COUNTER_BITS) | counter
 
 
 def physical_ms(timestamp: int) -> int:
-    """Unix milliseconds of a timestamp."""
+    """Return the physical part of a timestamp, in Unix milliseconds."""
     return timestamp >> COUNTER_BITS

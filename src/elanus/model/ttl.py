@@ -1,4 +1,4 @@
-"""How long the rows of a collection live: all of them equally long, or each until the time in one of its fields."""
+"""Row expiry (TTL): either one duration for the whole collection, or a per-row expiry time in a field."""
 
 from __future__ import annotations
 
@@ -13,35 +13,38 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.timestamp import compose
 
 TTL_PROPERTY: Final = "collection.ttl.seconds"
-"""Of a collection."""
+"""The collection property for a collection-wide TTL."""
 TTL_FIELD_PROPERTY: Final = "ttl_field"
-"""Names the field with the time of each row."""
+"""The collection property that names the field holding each row's expiry time."""
 
 
 class Expiry(msgspec.Struct, frozen=True):
-    """Rows are gone whose time, in microseconds in a TIMESTAMPTZ field, has come at `now_us`. NULL never comes."""
+    """Per-row expiry: a row has expired if its TIMESTAMPTZ value, in microseconds, is <= `now_us`.
+
+    NULL never expires.
+    """
 
     field_id: int
     now_us: int
 
 
 def expiry_of_rows(properties: Mapping[str, str], schema: CollectionSchema, now_ms: int) -> Expiry | None:
-    """Which rows of a collection are gone by a time of their own; None where they have none."""
+    """Return the per-row expiry as of `now_ms`, or None if the collection has no TTL field."""
     field = schema.field(properties.get(TTL_FIELD_PROPERTY, ""))
     return None if field is None else Expiry(field.field_id, now_ms * 1000)
 
 
 def living(column: Column, now_us: int) -> Mask:
-    """Which rows live on, of the field with their times."""
+    """Return the mask of unexpired rows, given the column of expiry times."""
     mask = np.asarray(column.values) > now_us
     return mask if column.valid is None else mask | ~column.valid
 
 
 def ttl_ms(properties: Mapping[str, str]) -> int:
-    """Time to live in milliseconds; 0 where rows live for ever."""
+    """Return the collection's TTL in milliseconds, or 0 if it has none."""
     return max(int(properties.get(TTL_PROPERTY, "0") or "0"), 0) * 1000
 
 
 def expire_before(ttl_ms: int, now_ms: int) -> int:
-    """Rows with a timestamp below it have outlived their time to live; 0 where they live for ever."""
+    """Return the timestamp below which rows have expired, or 0 if there is no TTL."""
     return compose(max(now_ms - ttl_ms, 0)) if ttl_ms else 0

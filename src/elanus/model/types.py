@@ -1,4 +1,4 @@
-"""Milvus's enumerations, by its numbers, and what follows from them alone."""
+"""Milvus's enumerations, with its numeric values, and properties derived from them."""
 
 from __future__ import annotations
 
@@ -48,22 +48,22 @@ class DataType(IntEnum):
 
     @property
     def is_integer(self) -> bool:
-        """INT8 to INT64."""
+        """Whether the type is INT8, INT16, INT32 or INT64."""
         return DataType.INT8 <= self <= DataType.INT64
 
     @property
     def is_floating(self) -> bool:
-        """FLOAT or DOUBLE."""
+        """Whether the type is FLOAT or DOUBLE."""
         return self in (DataType.FLOAT, DataType.DOUBLE)
 
     @property
     def is_number(self) -> bool:
-        """Integer or floating."""
+        """Whether the type is an integer or floating-point type."""
         return self.is_integer or self.is_floating
 
     @property
     def is_string(self) -> bool:
-        """VARCHAR or TEXT."""
+        """Whether the type is VARCHAR, TEXT or STRING."""
         return self in (DataType.VARCHAR, DataType.TEXT, DataType.STRING)
 
 
@@ -96,8 +96,11 @@ _LABELS = {
 
 
 class Metric(StrEnum):
-    """Vector metrics, by Milvus's names. `Metric(name)` also gives the one metric of that name that another package
-    brings; it is no member to iterate over. UnknownMetricError if nobody has it."""
+    """Vector metrics, with Milvus's names.
+
+    `Metric(name)` also returns a singleton for a plug-in metric, which does not appear when iterating. It raises
+    UnknownMetricError if there is no such metric.
+    """
 
     L2 = "L2"
     IP = "IP"
@@ -125,30 +128,30 @@ class Metric(StrEnum):
 
     @property
     def extension(self) -> MetricExtension | None:
-        """What computes it, for a metric of another package."""
+        """The plug-in that implements the metric, or None for a built-in metric."""
         return find_metric_extension(self.value) if self.value in _FOREIGN else None
 
     @property
     def larger_is_better(self) -> bool:
-        """Direction of the score."""
+        """Whether a larger score means more similar."""
         extension = self.extension
         return self in _SIMILARITIES if extension is None else extension.larger_is_better
 
     @property
     def compares_lists(self) -> bool:
-        """Whether a score is of a list of vectors with a list, not of two vectors."""
+        """Whether the metric compares two vector arrays rather than two vectors."""
         return self.startswith("MAX_SIM")
 
 
 class UnknownMetricError(BadParameterError):
-    """1100: no metric of that name, here or in an installed package."""
+    """No built-in or plug-in metric has this name."""
 
     def __init__(self, name: str) -> None:
-        super().__init__(f"metric type {name} is not known, and no installed package brings it")
+        super().__init__(f"metric type {name} is not known, and no installed package provides it")
 
 
 _FOREIGN: dict[str, Metric] = {}
-"""Those of other packages, each made once: metrics are compared by identity."""
+"""Interned plug-in metrics, because metrics are compared by identity."""
 _SIMILARITIES = frozenset(
     {
         Metric.IP,
@@ -163,7 +166,7 @@ _SIMILARITIES = frozenset(
 
 
 class FunctionType(IntEnum):
-    """What a function of a schema or of a search does."""
+    """The type of a schema function or search function."""
 
     UNKNOWN = 0
     BM25 = 1
@@ -197,7 +200,7 @@ class ConsistencyLevel(IntEnum):
 
     @classmethod
     def named(cls, text: str) -> ConsistencyLevel | None:
-        """The level that has this name, or this number; None: there is none."""
+        """Return the level with this name or number, or None."""
         return next((level for level in cls if text.lower() in (level.name.lower(), str(int(level)))), None)
 
 
@@ -211,7 +214,7 @@ class LoadStatus(IntEnum):
 
 
 class IndexStatus(IntEnum):
-    """How far an index is built over the rows there are."""
+    """The build state of an index over the existing rows."""
 
     UNISSUED = 1
     IN_PROGRESS = 2
@@ -220,14 +223,14 @@ class IndexStatus(IntEnum):
 
 
 class CompactionStatus(IntEnum):
-    """How far a compaction that was asked for has got."""
+    """The state of a manual compaction."""
 
     EXECUTING = 1
     COMPLETED = 2
 
 
 class SegmentStatus(IntEnum):
-    """Where the rows of a segment are."""
+    """The lifecycle state of a segment."""
 
     GROWING = 2
     SEALED = 3

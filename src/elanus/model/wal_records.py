@@ -1,4 +1,4 @@
-"""What stands in the log: writes, DDL changes of a shard, and changes of the catalog."""
+"""WAL record types: writes, shard DDL changes and catalog changes."""
 
 from __future__ import annotations
 
@@ -12,21 +12,22 @@ from elanus.model.schema import CollectionSchema
 
 
 class ChangeKind(StrEnum):
-    """What a definition does to a shard; the values stand in logs."""
+    """The effect of a DDL operation on a shard. The values are stored in the WAL."""
 
     CREATE = "create"
     DROP = "drop"
     CREATE_PARTITION = "create_partition"
     DROP_PARTITION = "drop_partition"
     REPLACE_PARTITIONS = "replace_partitions"
-    """`partition_ids` come, `dropped_partition_ids` go."""
+    """Adds `partition_ids` and drops `dropped_partition_ids`."""
     ALTER_SCHEMA = "alter_schema"
 
 
 class ShardChange(msgspec.Struct, frozen=True, kw_only=True):
-    """A DDL record of one shard. `intent_id` makes it idempotent: a shard ignores ids not above the last it applied.
+    """A DDL record of one shard. `intent_id` makes it idempotent: a shard ignores ids up to the last it applied.
 
-    `intent`: the catalog's record of what is under way, for whoever has nothing but the log to carry it on from."""
+    `intent` is the catalog's record of the operation in progress, so that it can be resumed from the WAL alone.
+    """
 
     vchannel: str
     collection_id: int
@@ -39,10 +40,11 @@ class ShardChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Definition(msgspec.Struct, frozen=True, kw_only=True):
-    """A change of the catalog, as it is about to be committed: the values that keys get, and the keys that go.
+    """A catalog change, logged just before its commit: the keys to set and the keys to remove.
 
-    Numbers rise. `after` is that of the last definition that was committed before. So a record whose commit never came
-    is known by the next one, which doesn't name it."""
+    `number` increases with each record. `after` is the number of the last committed change. A record that was never
+    committed is therefore detected by the next one, whose `after` skips it.
+    """
 
     vchannel: str
     number: int
@@ -53,8 +55,11 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class WriteRecord:
-    """One request's part for one shard, at one timestamp. The deletes (of `delete_keys`, in one partition or in all: 0)
-    take effect just before the rows of `batch`, whose partitions are `partition_ids`."""
+    """One shard's part of a write request, at one timestamp.
+
+    The deletes of `delete_keys` (in `delete_partition_id`, or in all partitions if 0) take effect just before the rows
+    of `batch`, whose partitions are `partition_ids`.
+    """
 
     vchannel: str
     timestamp: int
@@ -67,7 +72,7 @@ class WriteRecord:
 
 @dataclass(frozen=True, slots=True)
 class ChangeRecord:
-    """A DDL change at its place among the writes."""
+    """A shard DDL change, ordered among the writes."""
 
     vchannel: str
     timestamp: int
@@ -76,7 +81,7 @@ class ChangeRecord:
 
 @dataclass(frozen=True, slots=True)
 class DefinitionRecord:
-    """A change of the catalog at its place among the writes. Its vchannel is no shard's."""
+    """A catalog change, ordered among the writes. Its vchannel belongs to no shard."""
 
     vchannel: str
     timestamp: int

@@ -182,7 +182,7 @@ def test_requests_that_are_refused() -> None:
         await refused(_begin(world, "a.json", options={WAIT_FOR_INDEX: "no"}), ImportFailedError, "true or false")
         for wrong in (".s", "5", "1²s", "1h5"):
             await refused(
-                _begin(world, "a.json", options={"timeout": wrong}), ImportFailedError, "is no time like 300s"
+                _begin(world, "a.json", options={"timeout": wrong}), ImportFailedError, "is not a duration such as 300s"
             )
         await refused(_begin(world, "a.json", partition="p"), PartitionNotFoundError)
         request = ImportRequest(collection="c", groups=(("a.parquet", "b.parquet"),))

@@ -1,4 +1,4 @@
-"""Tasks that are ended together, such as all that a coordinator runs while it is the active one."""
+"""A group of tasks that are cancelled together, such as everything a coordinator runs while it is the leader."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ _JOBS_BEFORE_SWEEP: Final = 64
 
 
 class TaskScope:
-    """Implements `runtime.Tasks` on other tasks. A task that ends by `FencedError` does not fail the process: somebody
-    newer has taken over, so `lost` is called, whose owner should then `end` all tasks. After that none can be
-    started."""
+    """An `interfaces.Tasks` that wraps another and tracks the tasks it spawns.
+
+    A task that raises `FencedError` does not fail the process: a newer owner has taken over, so `lost` is called, and
+    the scope's owner should then call `end`. No task can be spawned after that.
+    """
 
     def __init__(self, tasks: Tasks, lost: Callable[[], None]) -> None:
         self._tasks = tasks
@@ -26,10 +28,10 @@ class TaskScope:
         self._ended = False
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Job:
-        """See Tasks. UnavailableError once the scope has ended."""
+        """Start a task in this scope. Raises UnavailableError if the scope has ended."""
         if self._ended:
             coroutine.close()
-            raise UnavailableError(f"{name}: this node does not do it any more; ask again")
+            raise UnavailableError(f"{name}: this node no longer runs this work; retry the request")
         if len(self._jobs) >= self._sweep_at:
             self._jobs = [one for one in self._jobs if not one[0].done()]
             self._sweep_at = 2 * len(self._jobs) + _JOBS_BEFORE_SWEEP
@@ -44,11 +46,9 @@ class TaskScope:
             self._lost()
 
     async def timeout(self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
-        """See Tasks."""
         return await self._tasks.timeout(seconds, coroutine)
 
     def report(self, name: str, error: Exception) -> None:
-        """See Tasks."""
         self._tasks.report(name, error)
 
     async def end(self) -> None:
@@ -59,5 +59,5 @@ class TaskScope:
             job.cancel()
         for job, coroutine in jobs:
             await job.wait()
-            # A task that was cancelled before it began has never awaited its coroutine, which Python would warn of.
+            # A task cancelled before it started never awaited its coroutine, which Python would warn about.
             coroutine.close()

@@ -1,7 +1,8 @@
-"""Supervised tasks on the asyncio loop: the only place that creates one.
+"""Supervised asyncio tasks. No other module creates tasks.
 
-Invariant: a task that ends by an exception other than its cancellation is reported to `on_failure` exactly once,
-whether or not somebody waits for it. Each running task is referred to here, since Python may end one that is not.
+Invariant: a task that ends with an exception other than cancellation is reported to `on_failure` exactly once, whether
+or not it is awaited. A reference to every running task is held here, because Python may garbage-collect an unreferenced
+one.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from elanus.base.runtime.interfaces import Job
 T = TypeVar("T")
 
 OnFailure = Callable[[str, BaseException], None]
-"""Called on the loop with the task's name and what it raised."""
+"""Called on the event loop with the task's name and its exception."""
 
 
 class LoopJob:
@@ -39,13 +40,13 @@ class LoopJob:
 
 
 class LoopTasks:
-    """`runtime.Tasks` on the running loop."""
+    """`interfaces.Tasks` on the running event loop."""
 
     def __init__(self, on_failure: OnFailure, on_fault: OnFailure | None = None) -> None:
-        """`on_fault` hears of what `report` is told; without it, it counts as a failure."""
+        """`on_fault` receives the errors passed to `report`; by default they go to `on_failure`."""
         self._on_failure = on_failure
         self.on_fault = on_fault or on_failure
-        self._running: dict[asyncio.Task[Any], None] = {}  # in the order of their start
+        self._running: dict[asyncio.Task[Any], None] = {}  # in start order
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Job:
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
@@ -58,11 +59,10 @@ class LoopTasks:
             return await coroutine
 
     def report(self, name: str, error: Exception) -> None:
-        """See Tasks."""
         self.on_fault(name, error)
 
     def names(self) -> list[str]:
-        """Names of the tasks now running, sorted."""
+        """Return the sorted names of the running tasks."""
         return sorted(task.get_name() for task in self._running)
 
     async def cancel_all(self) -> None:

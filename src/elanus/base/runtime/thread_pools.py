@@ -1,12 +1,13 @@
-"""Thread pools for work that would hold the event loop: serving, background, disk.
+"""Thread pools for work that would block the event loop.
 
-Serving: one thread per core, each told by `initialize` to keep its libraries to one thread. Background: a few threads
-of lower priority that may use all cores. Disk: a few threads that mostly block. Aside: one thread, of the usual
-priority: one that waits for a core while it has the interpreter's lock holds up all others.
+- Serving: one thread per core; `initialize` restricts the native libraries to one thread on each.
+- Background: a few lower-priority threads that may use all cores.
+- Disk: a few threads that mostly block.
+- Aside: one thread at normal priority, because a thread that waits for a core while holding the GIL blocks all others.
 
-The pools are our own because a hop through concurrent.futures costs twice as much (two futures, two locks, a chain of
-callbacks) and the log makes one hop per batch. Threads start on first use and are daemons: an interrupted process never
-hangs on them, and every write they do is safe to lose.
+These are custom pools because a hop through concurrent.futures costs twice as much (two futures, two locks and a chain
+of callbacks), and the WAL makes one hop per batch. Threads start on first use and are daemons: an interrupted process
+never hangs on them, and every write they do is safe to lose.
 """
 
 from __future__ import annotations
@@ -27,16 +28,20 @@ T = TypeVar("T")
 
 POOL_PENDING_MAX: Final = 8192
 DISK_THREADS: Final = 6
-"""An import may hold two of them for seconds, while it writes, and an index one more. The log has to find one all the
-same."""
+"""An import may occupy two for seconds while it writes, and an index build a third.
+
+The WAL must still find one free.
+"""
 BACKGROUND_NICENESS: Final = 10
 LOWEST_NICENESS: Final = 19
-"""Linux gives a thread a core until its clock ticks, 4 ms at 250 Hz, and the nicer it is, the more seldom. Beside a
-thread of `BACKGROUND_NICENESS` on the same core, one call in twenty that computes for 2 ms waits that long; beside one
-of this niceness, one in a hundred."""
+"""Linux lets a thread run until the next scheduler tick (4 ms at 250 Hz), and schedules a nicer thread less often.
+
+Sharing a core with a thread at `BACKGROUND_NICENESS`, one in twenty calls that compute for 2 ms waits for a tick. With
+a thread at this nice value, one in a hundred does.
+"""
 BACKGROUND_THREADS: Final = 4
-"""One for the long work of a data node, one for its short work, and two so that neither sealing nor the interim index
-of what was sealed waits for them."""
+"""One for a data node's long tasks, one for its short tasks, and two so that sealing and interim indexing never wait.
+"""
 
 
 class _Call(NamedTuple):
@@ -47,7 +52,7 @@ class _Call(NamedTuple):
 
 
 class ThreadPool:
-    """Up to `threads` daemon threads that take calls first in, first out, from any number of event loops."""
+    """Up to `threads` daemon threads that run calls in FIFO order for any number of event loops."""
 
     def __init__(self, name: str, threads: int, initialize: Callable[[], None] | None = None) -> None:
         self._name = name
@@ -61,8 +66,8 @@ class ThreadPool:
     async def run(self, function: Callable[..., T], *arguments: Any) -> T:
         """Run `function` on a thread of the pool.
 
-        Cancelling the caller does not stop a call that has begun; one that has not begun is skipped. OverloadedError
-        when POOL_PENDING_MAX calls wait.
+        Cancelling the caller does not stop a call that has started; a queued call is skipped. Raises OverloadedError if
+        POOL_PENDING_MAX calls are pending or the pool is closed.
         """
         if self._closed or self._pending >= POOL_PENDING_MAX:
             raise OverloadedError(f"{self._name}: {'closed' if self._closed else 'too many calls are queued'}")
@@ -78,7 +83,7 @@ class ThreadPool:
             self._pending -= 1
 
     def close(self) -> None:
-        """Take no more calls; threads end after the calls already begun or queued. Idempotent."""
+        """Reject new calls; the threads exit after the running and queued calls. Idempotent."""
         if not self._closed:
             self._closed = True
             for _ in self._threads:
@@ -103,7 +108,7 @@ class ThreadPool:
             if initialize is not None:
                 initialize()
             result = call.function(*call.arguments)
-        except BaseException as raised:  # handed to the caller, whatever it is
+        except BaseException as raised:  # every exception is passed to the caller
             result = raised
         try:
             call.loop.call_soon_threadsafe(settle, call.future, result)
@@ -113,26 +118,28 @@ class ThreadPool:
 
 
 def thread_lock() -> AbstractContextManager[object]:
-    """Lets one thread at a time into a block: for what goes on in a thread when its caller was cancelled."""
+    """Return a mutex, for work that keeps running on a thread after its caller was cancelled."""
     return threading.Lock()
 
 
 def run_in_threads(calls: Sequence[Callable[[], object]]) -> None:
-    """Run the calls side by side, the first on this thread, and return when all have ended; raises what the first of
-    them raised that did. For long work that leaves the GIL. Threads of a background thread have its priority."""
+    """Run the calls concurrently, the first on this thread, wait for all, and raise the first call's error if any.
+
+    For long work that releases the GIL. Threads started from a background thread inherit its priority.
+    """
     for outcome in outcomes_in_threads(calls):
         if isinstance(outcome, BaseException):
             raise outcome
 
 
 def outcomes_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseException]:
-    """The same, with what came of each call in its place: its result, or what it raised."""
+    """Run the calls like `run_in_threads`, but return each call's result or exception, in order."""
     outcomes: dict[int, T | BaseException] = {}
 
     def work(place: int) -> None:
         try:
             outcomes[place] = calls[place]()
-        except BaseException as raised:  # handed to the caller, whatever it is
+        except BaseException as raised:  # every exception is passed to the caller
             outcomes[place] = raised
 
     threads = [threading.Thread(target=work, args=(place,), daemon=True) for place in range(1, len(calls))]
@@ -146,8 +153,10 @@ def outcomes_in_threads(calls: Sequence[Callable[[], T]]) -> list[T | BaseExcept
 
 
 def run_at_lowest_priority(call: Callable[[], object]) -> None:
-    """Run a long call on a thread of its own that hardly ever takes a core from anybody; raises what it raises. Only
-    for what leaves the interpreter's lock all along: who waits for a core and has the lock holds up all others."""
+    """Run a long call on its own lowest-priority thread, and re-raise its exception.
+
+    Only for work that releases the GIL throughout: a thread that waits for a core while holding it blocks all others.
+    """
 
     def lowered() -> None:
         lower_thread_priority(LOWEST_NICENESS)
@@ -157,17 +166,19 @@ def run_at_lowest_priority(call: Callable[[], object]) -> None:
 
 
 def lower_thread_priority(niceness: int = BACKGROUND_NICENESS) -> None:
-    """Make the calling thread yield to serving threads (Linux schedules and nices threads one by one), however nice the
-    process is. To be less nice than that is not allowed to everybody."""
+    """Raise the calling thread's nice value so that it yields to serving threads (Linux has one per thread).
+
+    The change is relative to the process's nice value, because going below that requires privileges.
+    """
     if sys.platform == "linux":
         os.nice(niceness)
 
 
 class PoolCompute:
-    """`runtime.Compute` on thread pools.
+    """`interfaces.Compute` on thread pools.
 
-    `initialize_serving` and `initialize_background` run once on each new thread of their pool; `app/` passes what sets
-    the thread counts of faiss and Arrow, which `base` does not know.
+    `initialize_serving` and `initialize_background` run once on each new thread of their pool. `app/` uses them to set
+    the thread counts of faiss and Arrow, which `base` does not import.
     """
 
     def __init__(
@@ -185,7 +196,7 @@ class PoolCompute:
         self._background = ThreadPool("background", BACKGROUND_THREADS, background)
         self._disk = ThreadPool("disk", DISK_THREADS)
         self._aside = ThreadPool("aside", 1)
-        # Bound once: the runtime are called on every batch.
+        # Bound once, because these are called for every batch.
         self.run = self._serving.run
         self.run_background = self._background.run
         self.run_io = self._disk.run

@@ -1,7 +1,8 @@
-"""Structured, quiet events: what an operator or a test may want to know, as a name and fields.
+"""Structured log events, each a name plus fields, for operators and tests.
 
-Names are `package.what_happened`. By default only warnings and errors reach standard error, as one line each; the last
-EVENTS_KEPT_MAX of every level are kept for the console and for tests. No event is written per request or per row.
+Names have the form `package.what_happened`. By default only warnings and errors are written to stderr, one line each.
+The last EVENTS_KEPT_MAX events of all levels are retained for the console and for tests. No event is emitted per
+request or per row.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ EVENTS_KEPT_MAX: Final = 1024
 
 
 class Level(IntEnum):
-    """How much an event matters; settings name the least that is written."""
+    """Event severity. The settings choose the minimum level that is written."""
 
     DEBUG = 10
     INFO = 20
@@ -27,7 +28,7 @@ class Level(IntEnum):
 
 
 class Event(msgspec.Struct, frozen=True):
-    """Something that happened. `fields` hold plain values."""
+    """One log event. `fields` holds plain values."""
 
     at_ms: int
     level: int
@@ -35,7 +36,7 @@ class Event(msgspec.Struct, frozen=True):
     fields: dict[str, Any]
 
     def line(self) -> str:
-        """One line of JSON, without the line end."""
+        """Return the event as one line of JSON, without a newline."""
         body = {"at_ms": self.at_ms, "level": Level(self.level).name.lower(), "event": self.name, **self.fields}
         return msgspec.json.encode(body, enc_hook=str).decode()
 
@@ -44,16 +45,16 @@ Sink: TypeAlias = Callable[[Event], None]
 
 
 def standard_error(event: Event) -> None:
-    """The default sink."""
+    """Write the event to stderr. This is the default sink."""
     sys.stderr.write(event.line() + "\n")
 
 
 def discard(_: Event) -> None:
-    """The sink of QUIET."""
+    """Drop the event. This is the sink of `QUIET`."""
 
 
 class Events:
-    """Emits events with some fields already bound. All that descend from one root share its sink and its memory."""
+    """A structured logger with bound fields. Loggers derived from one root share its sink and event history."""
 
     __slots__ = ("_bound", "_kept", "_level", "_now_ms", "_sink")
 
@@ -71,30 +72,30 @@ class Events:
         self._kept: deque[Event] = deque(maxlen=EVENTS_KEPT_MAX)
 
     def bind(self, **fields: Any) -> Events:
-        """The same events with more fields on each."""
+        """Return a child logger that adds `fields` to every event."""
         child = Events(self._now_ms, level=self._level, sink=self._sink)
         child._bound = {**self._bound, **fields}
         child._kept = self._kept
         return child
 
     def kept(self, name: str | None = None) -> list[Event]:
-        """The last events, oldest first; of one name if given."""
+        """Return the retained events, oldest first, optionally only those with this name."""
         return [event for event in self._kept if name is None or event.name == name]
 
     def debug(self, name: str, **fields: Any) -> None:
-        """For whoever follows one component; kept, not shown."""
+        """Log a detail for debugging one component; retained, but not written by default."""
         self._emit(Level.DEBUG, name, fields)
 
     def info(self, name: str, **fields: Any) -> None:
-        """Part of normal life: opened, took over, flushed."""
+        """Log a normal operation, such as an open, a failover or a flush."""
         self._emit(Level.INFO, name, fields)
 
     def warning(self, name: str, **fields: Any) -> None:
-        """Handled, but the operator should know."""
+        """Log a problem that was handled but that the operator should know about."""
         self._emit(Level.WARNING, name, fields)
 
     def error(self, name: str, **fields: Any) -> None:
-        """A role or task ended by it."""
+        """Log an error that ended a role or task."""
         self._emit(Level.ERROR, name, fields)
 
     def _emit(self, level: Level, name: str, fields: dict[str, Any]) -> None:
@@ -105,4 +106,4 @@ class Events:
 
 
 QUIET: Final = Events(lambda: 0, sink=discard)
-"""For components that were given no events: kept in a small shared memory, shown to nobody."""
+"""The default logger of components that are given none: retains events in a small shared buffer and writes nothing."""

@@ -1,9 +1,8 @@
-"""Watches whether the event loop is free: how late it comes to what is due, and which step held it for long.
+"""Measures event loop lag and identifies the steps that block the loop.
 
-A beat is due on the loop every `TICK_S`. A thread looks a moment later whether it came; where it did not, it notes
-where the loop's thread stands. Both together take some ten microseconds a second. A step counts as held by what it
-computed itself: a machine that is busy with something else, or threads that take turns with the loop, delay it and hold
-nothing.
+A heartbeat is scheduled on the loop every `TICK_S`. A watchdog thread checks shortly afterwards whether it ran, and if
+not, samples the stack of the loop's thread. Together they cost some tens of microseconds per second. Blocking is
+measured by the loop thread's own CPU time: a busy machine or GIL contention adds lag but is not reported as blocking.
 """
 
 from __future__ import annotations
@@ -18,13 +17,13 @@ from typing import Final
 
 TICK_S: Final = 0.25
 HELD_S: Final = 0.1
-"""A step that computes longer than this on the loop is reported."""
+"""A step that uses more CPU seconds than this on the loop is reported."""
 _OWN: Final = "elanus"
 _FRAMES_SHOWN: Final = 4
 
 
 class LoopWatch:
-    """Watches the running loop from its making to `close`."""
+    """Monitors the running event loop from construction until `close`."""
 
     def __init__(
         self,
@@ -33,8 +32,11 @@ class LoopWatch:
         tick_s: float = TICK_S,
         held_s: float = HELD_S,
     ) -> None:
-        """`delayed` is told the seconds by which each beat was late, `held` of each step that took more than `held_s`:
-        its seconds, and where it stood. Both are called on the loop."""
+        """Start monitoring. Both callbacks run on the loop.
+
+        `delayed` receives each heartbeat's lag in seconds. `held` receives the duration and code location of each step
+        that took more than `held_s`.
+        """
         self._delayed = delayed
         self._held = held
         self._tick_s = tick_s
@@ -47,7 +49,7 @@ class LoopWatch:
         threading.Thread(target=self._look, name="loop watch", daemon=True).start()
 
     def close(self) -> None:
-        """Watch no more. Idempotent."""
+        """Stop monitoring. Idempotent."""
         self._closed.set()
         self._timer.cancel()
 
@@ -72,7 +74,7 @@ class LoopWatch:
 
 
 def place_of(frame: FrameType | None) -> str:
-    """Where our own code stands, innermost first: `module:line function < …`."""
+    """Format the Elanus frames of a stack, innermost first: `module:line function < …`."""
     places: list[str] = []
     while frame is not None and len(places) < _FRAMES_SHOWN:
         module = str(frame.f_globals.get("__name__", ""))

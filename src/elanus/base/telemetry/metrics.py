@@ -1,10 +1,10 @@
-"""Counters, gauges and histograms that cost a fraction of a microsecond, and their text form for a scraper.
+"""Counters, gauges and histograms with sub-microsecond updates, and their Prometheus exposition.
 
-Values live in plain attributes of plain objects: nothing is imported, locked or formatted until somebody scrapes
-(`Registry.render`, the Prometheus text format 0.0.4). Updates come from the event loop and from pool threads; an update
-is one read-modify-write without a call in between, which CPython does not interrupt.
+Values are plain attributes: nothing is imported, locked or formatted until a scrape (`Registry.render`, Prometheus text
+format 0.0.4). Updates come from the event loop and from pool threads. Each is a single read-modify-write with no call
+in between, which CPython does not interrupt.
 
-Get a metric once, at import or construction, and keep the child of its labels; never look one up per request.
+Look up a metric once, at import or construction, and hold on to its labelled child; never look one up per request.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 from elanus.base.errors import check
 
 LABEL_SETS_MAX: Final = 10_000
-"""Children of one metric: more means that a label carries an identity."""
+"""Cardinality limit of one metric. Exceeding it means that a label carries an unbounded id."""
 SECONDS_BUCKETS: Final = (
     0.0001,
     0.00025,
@@ -37,7 +37,7 @@ SECONDS_BUCKETS: Final = (
 
 
 class Counter:
-    """A number that only grows."""
+    """A value that only increases."""
 
     __slots__ = ("value",)
     kind = "counter"
@@ -50,12 +50,12 @@ class Counter:
         self.value += amount
 
     def samples(self) -> Iterator[tuple[str, str, float]]:
-        """(name suffix, extra label, value) of each line."""
+        """Yield (name suffix, extra label, value) for each line."""
         yield "", "", self.value
 
 
 class Gauge:
-    """A number that goes up and down, or is asked for at the scrape."""
+    """A value that goes up and down, or that is computed at scrape time."""
 
     __slots__ = ("_ask", "value")
     kind = "gauge"
@@ -65,7 +65,6 @@ class Gauge:
         self._ask: Callable[[], float] | None = None
 
     def set(self, value: float) -> None:
-        """Replace the value."""
         self.value = value
 
     def inc(self, amount: float = 1.0) -> None:
@@ -77,12 +76,12 @@ class Gauge:
         self._ask = function
 
     def samples(self) -> Iterator[tuple[str, str, float]]:
-        """(name suffix, extra label, value) of each line."""
+        """Yield (name suffix, extra label, value) for each line."""
         yield "", "", self.value if self._ask is None else float(self._ask())
 
 
 class Histogram:
-    """How often values fell into buckets, with their count and sum. `bounds` are inclusive upper bounds, ascending."""
+    """Counts of observations per bucket, and their sum. `bounds` are ascending inclusive upper bounds."""
 
     __slots__ = ("bounds", "counts", "sum")
     kind = "histogram"
@@ -93,12 +92,11 @@ class Histogram:
         self.sum = 0.0
 
     def observe(self, value: float) -> None:
-        """Count one value."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
     def samples(self) -> Iterator[tuple[str, str, float]]:
-        """(name suffix, extra label, value) of each line; buckets are cumulative."""
+        """Yield (name suffix, extra label, value) for each line; buckets are cumulative."""
         total = 0
         for bound, count in zip((*self.bounds, float("inf")), self.counts, strict=True):
             total += count
@@ -121,7 +119,7 @@ class Family(Generic[M]):
         self._children: dict[tuple[str, ...], M] = {}
 
     def of(self, *values: str) -> M:
-        """The child of these label values, in the order of `labels`; created on first use."""
+        """Return the child for these label values, in the order of `labels`, creating it on first use."""
         child = self._children.get(values)
         if child is None:
             check(len(values) == len(self.labels), f"{self.name} has labels {self.labels}, got {values}")
@@ -130,11 +128,11 @@ class Family(Generic[M]):
         return child
 
     def drop(self, *values: str) -> None:
-        """Forget a child, for a thing that is gone. A missing one is not an error."""
+        """Remove the child of an entity that no longer exists. A missing child is not an error."""
         self._children.pop(values, None)
 
     def lines(self) -> Iterator[str]:
-        """The family in the text format."""
+        """Yield the family's lines in the Prometheus text format."""
         yield f"# HELP {self.name} {self.text}"
         yield f"# TYPE {self.name} {self._make().kind}"
         for values, child in list(self._children.items()):
@@ -149,32 +147,32 @@ class Family(Generic[M]):
 
 
 class Registry:
-    """All metrics of a process, or of one simulated node. Asking twice for a name gives the same family."""
+    """All metrics of a process or simulated node. Registering a name twice returns the same family."""
 
     def __init__(self) -> None:
         self._families: dict[str, Family[Any]] = {}
 
     def counter(self, name: str, text: str, labels: tuple[str, ...] = ()) -> Family[Counter]:
-        """A counter family; the name ends in `_total`."""
+        """Register a counter family; the name should end in `_total`."""
         return self._family(name, text, labels, Counter)
 
     def gauge(self, name: str, text: str, labels: tuple[str, ...] = ()) -> Family[Gauge]:
-        """A gauge family."""
+        """Register a gauge family."""
         return self._family(name, text, labels, Gauge)
 
     def histogram(
         self, name: str, text: str, labels: tuple[str, ...] = (), bounds: Sequence[float] = SECONDS_BUCKETS
     ) -> Family[Histogram]:
-        """A histogram family; the name ends in its unit."""
+        """Register a histogram family; the name should end in its unit."""
         return self._family(name, text, labels, lambda: Histogram(bounds))
 
     def render(self) -> str:
-        """Everything in the Prometheus text format 0.0.4."""
+        """Return all metrics in the Prometheus text format 0.0.4."""
         return "".join(f"{line}\n" for name in sorted(self._families) for line in self._families[name].lines())
 
     def _family(self, name: str, text: str, labels: tuple[str, ...], make: Callable[[], M]) -> Family[M]:
         found = self._families.setdefault(name, Family(name, text, labels, make))
-        check(found.labels == labels, f"{name} was made with labels {found.labels}")
+        check(found.labels == labels, f"{name} is already registered with labels {found.labels}")
         return found
 
 

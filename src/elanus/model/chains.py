@@ -14,7 +14,7 @@ KEY: Final = "$id"
 
 
 class Combine(msgspec.Struct, frozen=True):
-    """Combines numeric columns by `sum`, `multiply`, `max`, `min`, `avg` or `weighted` sum; NULL if any input is NULL."""
+    """Combines numeric columns by `sum`, `multiply`, `max`, `min`, `avg` or `weighted` sum; NULL if any input is."""
 
     inputs: tuple[str, ...]
     mode: str = "sum"

@@ -291,7 +291,7 @@ class MissingRow(IntEnum):
 
 
 class WriteCondition(msgspec.Struct, frozen=True):
-    """A row is written only if the sent value of the integer `field` satisfies `comparison` against the stored value."""
+    """A row is written only if its sent integer `field` satisfies `comparison` against the stored value."""
 
     field: str
     comparison: Comparison
@@ -311,7 +311,7 @@ class InsertRequest(CollectionRequest, frozen=True, kw_only=True):
 
     @property
     def is_partial(self) -> bool:
-        """Whether omitted fields keep their values, as set by `partial_update` or implied by `updates` or `condition`."""
+        """Whether omitted fields keep their values: set by `partial_update`, implied by `updates` or `condition`."""
         return self.partial_update or self.condition is not None or any(one.operation for one in self.updates)
 
 

@@ -1,14 +1,16 @@
-"""Ways to the shards: which node to ask, when to ask again, and what a partly failed write is called.
+"""Routes calls to shards: which node to call, when to retry, and how to report a partly failed write.
 
-Re-sending
-1. A read is repeated when a shard moved, is not ready, or did not answer, on a fresh view, until patience ends.
-2. A write is re-sent to a shard only on `ChannelNotAvailableError` or `UnavailableError`: both say that nothing was
-   stamped there. Any other failure ends it; unless it says that nothing was done, the outcome is unknown.
-3. A write over several shards is several records. When some were written and another was refused, or when one's
-   outcome is unknown, the client gets `OutcomeUnknownError`: it must read before it writes again, and no SDK repeats
-   the request. Story: shard A takes its half of an insert with automatic ids, shard B is full; were the refusal of B
-   passed on as retriable, the SDK would send all again and double A's half.
-4. A guarded write is never re-sent here: its reader must look again (`upsert`).
+Retry rules:
+
+1. A read is retried on a fresh view, until the retry deadline, if a shard has moved, is not ready or did not reply.
+2. A write is resent to a shard only after `ChannelNotAvailableError` or `UnavailableError`, which prove that it was not
+   timestamped there. Any other failure ends it, and the outcome is unknown unless the error proves that nothing was
+   done.
+3. A write to several shards is several records. If some were written and another was rejected, or if one's outcome is
+   unknown, the client gets `OutcomeUnknownError`, which no SDK retries; it must read before writing again. Example:
+   shard A accepts its half of an insert with automatic ids and shard B is full. If B's error were returned as
+   retriable, the SDK would resend everything and duplicate A's half.
+4. A guarded write is never resent here, because its rows must be reread first (`writes.partial`).
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ NOTHING_DONE: Final = (
     OverloadedError,
     WriteConflictError,
 )
-"""Refusals of a write that prove it was not stamped, beside those that blame the request."""
+"""Errors, besides invalid requests, that prove a write was not timestamped."""
 STALE: Final = (
     CollectionNotFoundError,
     CollectionNotLoadedError,
@@ -76,11 +78,11 @@ STALE: Final = (
     SchemaMismatchError,
     UnknownPartitionNameError,
 )
-"""What an outdated entry may cause: looked at once more on a fresh one. `SchemaChangedError` is waited for."""
+"""Errors that a stale entry can cause, retried once on a fresh one. `SchemaChangedError` is retried with backoff."""
 
 
 class Routes:
-    """Finds the nodes that serve a shard, and repeats calls to them where that is safe."""
+    """Finds the nodes that serve a shard, and retries calls to them when that is safe."""
 
     def __init__(
         self, clock: Clock, cache: CollectionCache, nodes: Mapping[int, Streaming], patience_s: float = PATIENCE_S
@@ -93,16 +95,18 @@ class Routes:
         self._turn = 0
 
     def node(self, shard: ShardPlace) -> Streaming:
-        """The streaming node that owns the shard; `ChannelNotAvailableError` while nobody does."""
+        """Return the shard's owner. Raises ChannelNotAvailableError if it has none."""
         node = self._nodes.get(shard.node_id)
         if node is None:
             raise ChannelNotAvailableError(shard.vchannel)
         return node
 
     def readers(self, shards: Sequence[ShardPlace]) -> Sequence[tuple[Streaming, Sequence[int]]]:
-        """Nodes that serve the reads of these shards, each with the places of its own among them. A shard's
-        owner and its followers take turns, but for a while none that failed. `ChannelNotAvailableError` while
-        nobody serves one."""
+        """Choose a node to read each shard from. Return the nodes, each with the indices of its shards.
+
+        Reads rotate between the owner and its followers, skipping nodes that failed recently. Raises
+        ChannelNotAvailableError if no node serves a shard.
+        """
         places: dict[int, list[int]] = {}
         for place, shard in enumerate(shards):
             places.setdefault(self._reader_id(shard), []).append(place)
@@ -110,7 +114,7 @@ class Routes:
         return [(self._watched(one) if has_others else self._nodes[one], its) for one, its in places.items()]
 
     def reader(self, shard: ShardPlace) -> Streaming:
-        """The node that serves the next read of one shard."""
+        """Choose the node for the next read of one shard."""
         return self.readers((shard,))[0][0]
 
     def _reader_id(self, shard: ShardPlace) -> int:
@@ -128,14 +132,14 @@ class Routes:
         return cast("Streaming", _Watched(self._nodes[node_id], partial(self._failed, node_id)))
 
     async def shortages(self) -> list[str]:
-        """Why nodes take no writes now, each reason once."""
+        """Return the distinct reasons why nodes reject writes now."""
         return sorted(set(await asyncio.gather(*[_shortage(node) for node in self._nodes.values()])) - {""})
 
     def _failed(self, node_id: int) -> None:
         self._suspect[node_id] = self._clock.monotonic_s() + SUSPECT_S
 
     def retries(self) -> Retries:
-        """For one call that is repeated while shards move."""
+        """Return the backoff state for one call."""
         return Retries(self._clock, self._patience_s)
 
     async def with_entry(
@@ -145,8 +149,10 @@ class Routes:
         *,
         repeats: bool = True,
     ) -> T:
-        """`action` on the request's collection. On signs of an outdated entry it is run once more on a fresh one; while
-        shards move it is repeated if `repeats`."""
+        """Run `action` on the request's collection.
+
+        It is rerun once on a fresh entry if the entry seems stale, and, if `repeats` is set, retried while shards move.
+        """
         entry = self._cache.peek(request)
         fresh = entry is None
         if entry is None:
@@ -156,7 +162,7 @@ class Routes:
             try:
                 return await action(entry)
             except SchemaChangedError:
-                # The catalog has the newest schema when all shards do.
+                # The catalog gets the new schema only after all shards have it.
                 retries = retries or self.retries()
                 if not await retries.pause():
                     raise
@@ -175,7 +181,7 @@ class Routes:
             fresh = True
 
     async def _newest(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
-        """A new entry, or the old one while no coordinator answers: the shard may become available where it was."""
+        """Fetch a fresh entry. If no coordinator responds, return the old one: the shard may recover in place."""
         try:
             return await self._cache.fetch(request)
         except (UnavailableError, ReplyLostError):
@@ -184,7 +190,7 @@ class Routes:
     async def write_all(
         self, request: CollectionRequest, entry: CollectionEntry, writes: Sequence[ShardWrite]
     ) -> list[WriteReply]:
-        """Send every record; returns when all are durable, else raises (see the head of this module)."""
+        """Send every record and return once all are durable. Failures follow the module's retry rules."""
         replies: list[WriteReply | None] = [None] * len(writes)
         pending = list(range(len(writes)))
         retries = self.retries()
@@ -208,7 +214,7 @@ class Routes:
                 raise verdict([error] * len(pending), len(writes)) from None
 
     async def renewed(self, request: CollectionRequest, entry: CollectionEntry) -> CollectionEntry:
-        """A fresh entry of the same collection; another one of that name does not count."""
+        """Fetch a fresh entry. Raises CollectionNotFoundError if the name now refers to another collection."""
         fresh = await self._newest(request, entry)
         if fresh.collection_id != entry.collection_id:
             raise CollectionNotFoundError(entry.view.description.database, entry.name)
@@ -229,7 +235,7 @@ class Routes:
 
 
 class _Watched:
-    """Reads of a node; tells when one fails in a way that another node may not."""
+    """Wraps a node's reads, reporting failures that another node might not have."""
 
     def __init__(self, node: Streaming, failed: Callable[[], None]) -> None:
         self._node = node
@@ -258,7 +264,7 @@ class _Watched:
 
 
 class Retries:
-    """Pauses between the attempts of one call, each longer than the last, until its time is up."""
+    """Exponential backoff for one call, up to a deadline."""
 
     def __init__(self, clock: Clock, seconds: float) -> None:
         self._clock = clock
@@ -266,7 +272,7 @@ class Retries:
         self._next_s = PAUSE_MIN_S
 
     async def pause(self) -> bool:
-        """Wait before the next attempt; False, at once, when there is no time for one."""
+        """Wait before the next attempt. Return False immediately if it would miss the deadline."""
         if self._clock.monotonic_s() + self._next_s > self._end_s:
             return False
         await self._clock.sleep(self._next_s)
@@ -275,7 +281,7 @@ class Retries:
 
 
 async def _shortage(node: Streaming) -> str:
-    """Nothing of a node that cannot be asked: others will take its shards."""
+    """Return why the node rejects writes. An unreachable node reports nothing, since others will take its shards."""
     try:
         return await node.shortage()
     except (UnavailableError, ReplyLostError):
@@ -287,8 +293,10 @@ def _may_resend(write: ShardWrite, error: ElanusError) -> bool:
 
 
 def verdict(errors: Sequence[ElanusError], total: int) -> ElanusError:
-    """What the client is told when some of a write's `total` records failed: the refusal itself when nothing was
-    written anywhere, else 'outcome unknown'."""
+    """Return the client's error when some of a write's `total` records failed.
+
+    That is the rejection itself if nothing was written anywhere, otherwise OutcomeUnknownError.
+    """
     unclear = next((error for error in errors if not _did_nothing(error)), None)
     first = unclear or errors[0]
     if total == 1 and isinstance(first, OutcomeUnknownError):

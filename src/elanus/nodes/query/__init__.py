@@ -1,1 +1,1 @@
-"""The query node: sealed segments mapped from files, searched under the deletes it has been sent."""
+"""The query node: searches memory-mapped sealed segments, applying the deletes that it has been sent."""

@@ -1,9 +1,8 @@
-"""What the process that owns a store offers to its mirrors: processes of the same machine that serve what it serves.
+"""The RPCs between a store's primary process and its read workers, which run on the same machine.
 
-A mirror has the mapped files and the growing rows of every loaded collection, so that it answers reads by itself. What
-it knows of the log and of the definitions it has from here, and writes it passes on. Beside this protocol the owner
-offers `Coordinator` and `Streaming`. A mirror offers `Teller`, `ProxyCache` and, for the owner to tell it what to
-serve, `Streaming` and `Query`.
+A worker memory-maps the files and holds the growing rows of every loaded collection, so it serves reads by itself. It
+gets WAL records and metadata through this protocol, and forwards writes. The primary also serves `Coordinator` and
+`Streaming`. A worker serves `Teller`, `ProxyCache`, and, to receive the primary's commands, `Streaming` and `Query`.
 """
 
 from __future__ import annotations
@@ -20,52 +19,56 @@ from elanus.wal.worker_feed import StoredRecord
 
 
 class Records(msgspec.Struct, frozen=True):
-    """Records of a channel's log in their order: the position of each, and its bytes or where they are stored."""
+    """WAL records of a channel, in order: each one's position, and its bytes or storage location."""
 
     positions: tuple[Position, ...]
     data: tuple[np.ndarray | StoredRecord, ...]
 
 
 class Teller(Protocol):
-    """What a mirror tells of itself."""
+    """A worker's interface for reporting its metrics."""
 
     @reads
     async def metrics(self) -> bytes:
-        """Prometheus text."""
+        """Return the metrics in Prometheus text format."""
         ...
 
 
 class Origin(Protocol):
-    """See the module's head. A mirror is known by a name that no other one ever has."""
+    """The primary's interface to its workers. Each worker (`mirror`) has a name that is never reused."""
 
     @call(Effect.SAME, lasts=True)
     async def join(self, mirror: str, address: str) -> int:
-        """Serve what the owner serves from now on. Returns when the mirror, which answers at `address`, has loaded all
-        of it; with the number of its proxy."""
+        """Register the worker at `address`. Once it has loaded all that the primary serves, return its proxy's id."""
         ...
 
     @repeatable
     async def leave(self, mirror: str) -> None:
-        """The mirror serves nobody any more."""
+        """Deregister a worker that has stopped serving."""
         ...
 
     @call(Effect.NOTHING, lasts=True)
     async def records(self, mirror: str, pchannel: str, after: Position) -> Records:
-        """The next records of the log above `after`, at least one; waits for them. FencedError for a mirror that was
-        given up. TruncatedError."""
+        """Wait for WAL records above `after` and return at least one.
+
+        Raises FencedError if the worker was evicted, or TruncatedError if the records are gone.
+        """
         ...
 
     @reads
     async def log_end(self, mirror: str, pchannel: str) -> Position:
-        """No record above this one was acknowledged before the call. FencedError as `records`."""
+        """Return a position at or above every record acknowledged before the call.
+
+        Raises FencedError after eviction.
+        """
         ...
 
     @reads
     async def item(self, key: str) -> Item | None:
-        """What the meta store holds under a key."""
+        """Read one key from the meta store."""
         ...
 
     @reads
     async def items(self, prefix: str) -> tuple[Item, ...]:
-        """What it holds under all keys that begin so."""
+        """Read all keys with this prefix from the meta store."""
         ...

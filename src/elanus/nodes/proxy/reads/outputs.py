@@ -1,4 +1,4 @@
-"""Output fields: from the names in a request to field ids for the shards and columns for the reply."""
+"""Output fields: resolves a request's names to field ids for the shards, and builds the reply's columns."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ _DYNAMIC_NAME: Final = re.compile(r"""(?:\w+|\$meta)(?:\[(?:"[^"]*"|'[^']*'|\d+)
 
 
 class Outputs(NamedTuple):
-    """`names` as the reply shows them, `fields` in the order of the reply, `ids` for the shards. `keys`: of the dynamic
-    field; (): all that it holds."""
+    """Resolved output fields: `names` and `fields` in reply order, and `ids` for the shards.
+
+    `keys` are the requested keys of the dynamic field; empty means all.
+    """
 
     names: tuple[str, ...]
     fields: tuple[FieldSchema, ...]
@@ -31,15 +33,17 @@ class Outputs(NamedTuple):
 
 
 def expanded(entry: CollectionEntry, wanted: Sequence[str], *, with_primary: bool) -> Outputs:
-    """`*` is every retrievable field; an undeclared name is a key of the dynamic field, and shown as it was asked
-    for: pymilvus finds no key where that was `$meta["k"]`, with Milvus too. The primary key is added where the call
-    always returns it."""
+    """Resolve output field names. `*` means every retrievable field, and an undeclared name is a dynamic field key.
+
+    Names are returned as requested, so pymilvus finds no key for `$meta["k"]`, as with Milvus. `with_primary` adds the
+    primary key.
+    """
     names: dict[str, None] = {}
     fields: dict[str, FieldSchema] = {}
     keys: dict[str, None] = {}
     for name in wanted:
         if name == "*":
-            # By age: clients let a field added later win over a dynamic key of its name.
+            # Oldest first: clients let a field added later override a dynamic key of the same name.
             for field in sorted(entry.schema.fields, key=lambda one: one.field_id):
                 if not field.holds_terms and field.field_id not in entry.unloaded_field_ids:
                     names[field.struct_name or field.name] = None
@@ -69,7 +73,7 @@ def expanded(entry: CollectionEntry, wanted: Sequence[str], *, with_primary: boo
 
 
 def _key_in(name: str) -> str:
-    """The key that `key`, `$meta["key"]` or `$meta[0]` names."""
+    """Return the key that `key`, `$meta["key"]` or `$meta[0]` names."""
     inner = name.partition("[")[2][:-1]
     return inner[1:-1] if inner.startswith(("'", '"')) else inner or name
 
@@ -98,7 +102,7 @@ def _resolved(entry: CollectionEntry, name: str) -> FieldSchema:
 def outgoing(
     outputs: Outputs, columns: dict[int, Column], row_count: int, time_form: TimeForm
 ) -> tuple[OutgoingField, ...]:
-    """The reply's columns as clients see them; a result without rows may come without columns."""
+    """Build the reply's columns. `columns` may be empty if there are no rows."""
 
     def column_of(field: FieldSchema) -> Column:
         if row_count == 0:
@@ -110,7 +114,6 @@ def outgoing(
 
 
 def empty_column(field: FieldSchema) -> Column:
-    """No rows of the field."""
     dtype = NUMPY_DTYPES.get(field.data_type)
     if dtype is None:
         return Column(pa.array([], arrow_type(field.data_type, field.element_type)))

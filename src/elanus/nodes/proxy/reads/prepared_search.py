@@ -1,8 +1,8 @@
-"""Searches that come again and again with another vector: all else in them is checked, planned and asked once.
+"""Prepared searches on the proxy: a search that repeats with only a new vector is validated and planned once.
 
-It goes with the collection's entry, like the plans, so that a new entry, by which the proxy hears of any change of the
-collection, begins anew. What changes beyond that is looked after by the nodes that gave the repeats (`nodes.repeats`).
-Whatever this way can't answer goes the usual way.
+They are cached in the collection's entry, like plans, so any change to the collection discards them. The nodes that
+prepared them detect all other changes (`protocols.prepared_search`). Anything that this fast path cannot serve takes
+the general path.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, se
 from elanus.search.prepared import Ready, all_hits, is_repeatable
 
 _NEVER: Final = "never"
-"""Stands for a pattern that is not for this way."""
+"""Cached for a request pattern that cannot be prepared."""
 
 
 @dataclass(slots=True)
 class _Shard:
-    """What a pattern asks of a shard, and who answers it."""
+    """One shard's part of a prepared search: the read, its node, and the node's prepared function."""
 
     read: ShardRead
     node: RepeatsShards
     repeat: ShardRepeat | None = None
 
     def ready(self, queries: np.ndarray, loop_time: LoopTime) -> Ready | None:
-        """The search by the repeat that there is, or else by a new one."""
+        """Plan the search, preparing it anew if needed. Return None if the node refuses."""
         ready: Ready | Refusal = Refusal.OUTDATED
         if self.repeat is not None:
             ready = self.repeat(queries, loop_time)
@@ -57,14 +57,14 @@ class _Shard:
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """What a pattern asks."""
+    """The prepared search for one request pattern."""
 
     plan: SearchPlan
     vector: VectorQuery
     shards: Sequence[_Shard]
 
     def hits(self, request: SearchRequest) -> Hits | None:
-        """Those of all shards. None is searched before all are ready."""
+        """Search all shards, but only once every shard is ready. Return None if one refuses."""
         queries, loop_time = self._checked(request), LoopTime()
         searches: list[Ready] = []
         for shard in self.shards:
@@ -75,14 +75,14 @@ class _Known:
         return all_hits(searches, self.vector)
 
     def _checked(self, request: SearchRequest) -> np.ndarray:
-        """Queries of a pattern whose type and size were found right: only the numbers can be wrong."""
+        """Return the queries. The pattern fixes their type and shape, so only the values need checking."""
         queries = request.queries
         is_plain = self.plan.field.data_type is DataType.FLOAT_VECTOR
         return queries if is_plain and isfinite(np.vdot(queries, queries)) else checked_queries(self.plan, request)
 
 
 class RepeatedSearches:
-    """See the module's head."""
+    """Serves searches from their prepared form when possible."""
 
     def __init__(self, cache: CollectionCache, reader: Reader, nodes: Mapping[int, Streaming]) -> None:
         self._cache = cache
@@ -90,7 +90,7 @@ class RepeatedSearches:
         self._nodes = nodes
 
     async def answer(self, request: SearchRequest) -> SearchReply | None:
-        """The reply to a search that has a pattern; None where the usual way has to be taken."""
+        """Serve a search that has a pattern, or return None if it must take the general path."""
         entry = self._cache.peek(request)
         if entry is None:
             return None
@@ -101,7 +101,7 @@ class RepeatedSearches:
         if not isinstance(known, _Known):
             return None
         hits = known.hits(request)
-        # What was found at once is little enough to be made a reply of at once.
+        # A search cheap enough for the event loop has a result small enough to convert there too.
         return None if hits is None else page_reply(entry, known.plan, hits)
 
     async def _known(self, entry: CollectionEntry, request: SearchRequest) -> _Known | str:
@@ -111,7 +111,7 @@ class RepeatedSearches:
             plan = search_plan(entry, request)
             read = await self._reader.search_read(entry, request, plan, freshness(request.consistency, entry))
         except ElanusError:
-            return _NEVER  # The usual way says what is wrong.
+            return _NEVER  # The general path reports the error.
         if read.vector is None or read.vector.refusal or not never_waits(read) or not is_repeatable(read, entry.schema):
             return _NEVER
         shards: list[_Shard] = []
@@ -124,7 +124,7 @@ class RepeatedSearches:
 
 
 def _is_plain(entry: CollectionEntry, request: SearchRequest) -> bool:
-    """Whether the hits of the shards' only nodes are all that the reply is made of, and no row goes by itself."""
+    """Return whether the reply needs only the hits, each shard has a single delegator, and there is no TTL."""
     is_plain = request.highlighter is None and request.function_score is None
     asks_for_more = request.aggregation or request.chains or asks_for_page(request) or asks_for_range_page(request)
     goes = entry.ttl_ms or entry.ttl_field_id

@@ -1,7 +1,8 @@
-"""What a query asks for, beyond its filter: rows, their number or their aggregates; which page, and in which order.
+"""Plans a query apart from its filter: rows, a count or aggregates, with paging and ordering.
 
-Aggregates are output fields like `sum(price)`; with `group_by_fields` the other output fields are among those. A query
-with `element_filter` counts elements of a struct array, not rows: its limit, offset and `count(*)` are about them.
+Aggregates are output fields such as `sum(price)`; with `group_by_fields`, all other output fields must be grouping
+fields. A query with `element_filter` returns the elements of a struct array, so its limit, offset and `count(*)` refer
+to elements, not rows.
 """
 
 from __future__ import annotations
@@ -30,15 +31,18 @@ _GROUPED_TYPES: Final = frozenset(
 
 
 class Cursor(NamedTuple):
-    """Where the last page of a query over elements ended: a key as text, and the place of its last element."""
+    """Where the last batch of an element query ended: the primary key as text, and its last element's offset."""
 
     key: str
     place: int
 
 
 class QueryPlan(NamedTuple):
-    """`limit` -1: all. `order` and `grouping` hold fields; `results` the fields of the reply in its order, of which
-    those of an aggregation have the ids of `aggregation`'s in turn."""
+    """A validated query. A `limit` of -1 means all rows.
+
+    `results` lists an aggregation's reply fields in order; those with field id 0 correspond, in turn, to the aggregates
+    in `aggregation`.
+    """
 
     limit: int
     offset: int
@@ -54,24 +58,24 @@ class QueryPlan(NamedTuple):
 
     @property
     def needs_limit(self) -> bool:
-        """Whether the rows asked for are bounded by the limit alone where there is no filter."""
+        """Whether the query returns rows, and so needs a limit if it has no filter."""
         return not self.is_count and self.aggregation is None
 
     @property
     def row_limit(self) -> int:
-        """Rows that suffice of each shard, -1 for all: the first one after a cursor may have been shown in full."""
+        """Rows to fetch per shard (-1: all). One more with a cursor, whose row may be exhausted already."""
         return self.limit + self.offset + (self.cursor is not None) if self.limit >= 0 else -1
 
     @property
     def read_ids(self) -> tuple[int, ...]:
-        """The fields to bring: those of the reply and those that order it."""
+        """The ids of the fields to fetch: output fields and sort keys."""
         if self.is_count or self.aggregation is not None:
             return ()
         return tuple(dict.fromkeys((*self.outputs.ids, *(key.field_id for key in self.order))))
 
 
 def query_plan(entry: CollectionEntry, request: QueryRequest) -> QueryPlan:
-    """Check the parameters. Raises what the client is told."""
+    """Validate a query's parameters and plan it. Raises client-facing errors."""
     params = request.params
     _check_identity(entry, params)
     is_iterator = boolean(params, {}, "iterator", "value for iterator field is invalid")
@@ -118,7 +122,7 @@ def _check_identity(entry: CollectionEntry, params: Mapping[str, str]) -> None:
 
 
 def _window(params: Mapping[str, str]) -> tuple[int, int]:
-    """Limit (-1: none) and offset. An offset without a limit has no meaning and is left out."""
+    """Return the limit (-1: none) and the offset. An offset without a limit is ignored."""
     if not params.get("limit"):
         return -1, 0
     return result_window(params)
@@ -163,7 +167,7 @@ def _is_row_count(found: re.Match[str]) -> bool:
 
 
 def _aggregate(entry: CollectionEntry, found: re.Match[str]) -> tuple[Aggregate, DataType]:
-    """The aggregate, and the type of its outcome."""
+    """Return the aggregate and its result type."""
     function, name = found.group(1).lower(), found.group(2)
     if name == "*":
         if function != "count":
@@ -200,7 +204,7 @@ def _field(entry: CollectionEntry, name: str, fault: str) -> FieldSchema:
 
 # --- order ----------------------------------------------------------------------------------------------------------
 def _order(entry: CollectionEntry, text: str, groups: tuple[FieldSchema, ...] | None) -> tuple[OrderKey, ...]:
-    """The keys of ORDER BY; with an aggregation only its grouping fields."""
+    """Resolve the ORDER BY keys. With an aggregation, they must be grouping fields."""
     parts = order_parts(text)
     for part in parts:
         if _AGGREGATE.fullmatch(part.name):

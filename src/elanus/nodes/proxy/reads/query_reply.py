@@ -1,4 +1,4 @@
-"""From the shards' answers of a query to the reply: counted, aggregated, or a page of rows or elements."""
+"""Builds a query's reply from the shards' results: a count, aggregates, or a page of rows or elements."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ from elanus.search.merging.reduce import taken_rows
 
 
 def query_reply(entry: CollectionEntry, plan: QueryPlan, read: ShardRead, parts: Sequence[Found]) -> QueryReply:
-    """The reply to the client."""
     if plan.is_count:
         count = np.array([sum(part.row_count for part in parts)], np.int64)
         return _reply(entry, parts, (OutgoingField(COUNT_FIELD, Column(count)),), (COUNT_FIELD.name,))
@@ -45,7 +44,7 @@ def query_reply(entry: CollectionEntry, plan: QueryPlan, read: ShardRead, parts:
 
 
 def check_elements(plan: QueryPlan, bound: Filter) -> None:
-    """Refuse what does not go with a filter that means elements."""
+    """Reject ordering and aggregates in a query with `element_filter`."""
     if bound.elements is None:
         return
     if plan.order:
@@ -78,7 +77,7 @@ def _check_size(columns: Iterable[Column]) -> None:
 
 # --- groups ---------------------------------------------------------------------------------------------------------
 def _groups_reply(entry: CollectionEntry, plan: QueryPlan, parts: Sequence[Found], found: Found) -> QueryReply:
-    """Groups in the order asked for, else by their values, nulls last."""
+    """Build an aggregation's reply, with groups in the requested order, else by value with nulls last."""
     assert plan.aggregation is not None
     groups, aggregates = finished(found, plan.aggregation)
     by_id = dict(zip(plan.aggregation.group_field_ids, groups, strict=True))
@@ -100,7 +99,7 @@ def _groups_reply(entry: CollectionEntry, plan: QueryPlan, parts: Sequence[Found
 
 # --- elements -------------------------------------------------------------------------------------------------------
 def _cut_elements(found: Found, plan: QueryPlan) -> Found:
-    """The page of elements: rows without one on it are left out."""
+    """Apply offset and limit to elements, dropping rows that have none on the page."""
     lists: pa.Array = found.fields[ELEMENT_PLACES_ID].values
     offsets = np.asarray(lists.offsets)
     places = np.asarray(lists.values)[offsets[0] : offsets[-1]]
@@ -117,9 +116,9 @@ def _cut_elements(found: Found, plan: QueryPlan) -> Found:
 def _beyond(
     found: Found, owners: npt.NDArray[np.int64], places: npt.NDArray[np.int64], cursor: Cursor | None
 ) -> npt.NDArray[np.bool_]:
-    """The elements that earlier pages did not show."""
+    """Return a mask of the elements after the cursor."""
     if cursor is None or found.keys is None:
         return np.ones(len(places), np.bool_)
-    # Keys ascend and the filter asks for keys from the cursor's on, so that only the first row can be that one.
+    # Keys ascend and the filter starts at the cursor's key, so only the first row can be the cursor's.
     is_known = str(found.keys.values[0]) == cursor.key
     return np.asarray((owners > 0) | (places > cursor.place) | (not is_known))

@@ -1,7 +1,7 @@
-"""Search and query, from the request to the reply.
+"""Runs searches and queries, from request to reply.
 
-Each looks up the collection, checks the request and makes a plan of it, asks all shards at the same time, and merges
-their answers. `Routes` finds the node that serves a shard, and repeats the whole where a shard has moved.
+Each read looks up the collection, validates and plans the request, calls all shards concurrently, and merges their
+results. `Routes` finds the node that serves each shard, and retries the whole read if a shard has moved.
 """
 
 from __future__ import annotations
@@ -65,11 +65,11 @@ class Reader:
         self._shards = Shards(routes)
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        """The best hits of each query vector."""
+        """Return the best hits of each query vector."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
     async def query(self, request: QueryRequest) -> QueryReply:
-        """The rows that pass the filter, in key order, or their number."""
+        """Return the rows that match the filter, in primary key order, or their count."""
         return await self._routes.with_entry(request, lambda entry: self._query(entry, request))
 
     async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
@@ -95,7 +95,7 @@ class Reader:
     async def hits(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, further_ids: Sequence[int]
     ) -> Hits:
-        """The hits of each query, which also bring the further fields."""
+        """Return each query's hits, including the fields in `further_ids`."""
         query_count, places, is_page = query_count_of(request), None, iterates(request.params)
         fresh = freshness(request.consistency, entry, is_iterator=is_page)
         if request.ids is not None:
@@ -109,7 +109,7 @@ class Reader:
     async def search_read(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness
     ) -> ShardRead:
-        """What the shards are asked for: the plan's read, and what this request alone says."""
+        """Build the shard read from the cached plan and this request's vectors, filter and consistency."""
         read, bound = plan.read, None
         if request.filter:
             zone = read.timezone or entry.timezone
@@ -143,7 +143,7 @@ class Reader:
         return with_fields(entry, read, named)
 
     async def _queries(self, entry: CollectionEntry, plan: SearchPlan, request: SearchRequest) -> np.ndarray:
-        """The queries as the searched field holds its values; the function that fills it makes such values of texts."""
+        """Return the queries in the searched field's format. Text queries go through the field's function."""
         function = entry.functions.filling(plan.field.field_id)
         if function is None or request.query_type is not DataType.VARCHAR:
             return checked_queries(plan, request)
@@ -165,8 +165,11 @@ class Reader:
     async def with_stored_vectors(
         self, entry: CollectionEntry, request: SearchRequest, plan: SearchPlan, fresh: Freshness, begun_ms: int = 0
     ) -> tuple[SearchRequest, Rows]:
-        """A search by primary keys as one by vectors, or by texts: those of the rows with these keys. Beside it the
-        numbers of the keys that have one. `begun_ms`: when it began, where this is a further page of it."""
+        """Turn a search by primary keys into one by those rows' vectors or texts.
+
+        Also returns the positions of the keys that have a value. `begun_ms` is the start time of the iterator, for its
+        later batches.
+        """
         assert request.ids is not None
         field = asked_field(entry, plan)
         read = settled(
@@ -178,7 +181,10 @@ class Reader:
     async def searched(
         self, entry: CollectionEntry, reads: Sequence[ShardRead], *, one_moment: bool = False
     ) -> list[Hits]:
-        """The hits of each read. A shard answers all reads at one timestamp; with `one_moment` all shards do."""
+        """Return the hits of each read.
+
+        Each shard serves all reads at one timestamp; with `one_moment`, the same one.
+        """
         corpus = Corpus(entry.readable_partition_ids)
         moments: Sequence[int] = ()
         if len(entry.shards) == 1:
@@ -194,8 +200,10 @@ class Reader:
     async def _weighed(
         self, entry: CollectionEntry, reads: Sequence[ShardRead], corpus: Corpus, one_moment: bool
     ) -> tuple[Sequence[ShardRead], Sequence[int]]:
-        """The reads, those of texts with what their terms are worth by all shards, and the timestamps at which the
-        shards have told that; none where no read is of texts."""
+        """Add collection-wide BM25 statistics to the full-text reads.
+
+        Returns the reads and each shard's read timestamp, or no timestamps if there is no full-text read.
+        """
         texts = [number for number, read in enumerate(reads) if is_of_texts(read)]
         if not texts:
             return reads, ()
@@ -207,7 +215,7 @@ class Reader:
         return reads, [answers[0].read_timestamp for answers in counted]
 
     async def _reduced(self, entry: CollectionEntry, read: ShardRead, parts: Sequence[Hits]) -> Hits:
-        """The shards' answers merged; groups that must be full are filled by further searches (`full_groups`)."""
+        """Merge the shards' hits, filling strict groups with further searches (`strict_groups`)."""
         assert read.vector is not None
         hits = await run_weighed(
             self.compute, 0.0 if len(parts) == 1 else merging_us(parts), reduce_hits, parts, read.vector
@@ -262,20 +270,22 @@ class Reader:
     async def query_shards(
         self, shards: Sequence[ShardPlace], read: ShardRead, *, one_moment: bool = False
     ) -> Sequence[Found]:
-        """The answers of these shards, in their order; with `one_moment` all at one timestamp."""
+        """Query these shards and return their results in order; with `one_moment`, all at the same timestamp."""
         by_shard = await self._shards.answers(shards, [read], Found, one_moment=one_moment)
         return [found for (found,) in by_shard]
 
 
 def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchReply:
-    """The page that was asked for: of the nearest rows in the order that the search names, so that pages follow on one
-    another only as far as each looks."""
+    """Sort the nearest rows by the search's ORDER BY and return the requested page.
+
+    Only the rows within offset + limit are sorted, so pages of different depths need not be consecutive.
+    """
     hits = ordered_hits(hits, plan.order) if plan.order else hits
     return search_reply(entry, plan, page_of(hits, plan.limit, plan.offset) if plan.offset else hits)
 
 
 def settled(entry: CollectionEntry, read: ShardRead, at_ms: int) -> ShardRead:
-    """The read of the rows that lived then."""
+    """Return the read with its TTL evaluated at `at_ms`."""
     expire_before, expiry = entry.expire_before(at_ms), entry.expiry(at_ms)
     return msgspec.structs.replace(
         read,
@@ -286,7 +296,7 @@ def settled(entry: CollectionEntry, read: ShardRead, at_ms: int) -> ShardRead:
 
 
 def with_fields(entry: CollectionEntry, read: ShardRead, field_ids: Sequence[int]) -> ShardRead:
-    """The read, which also brings these fields (0: none)."""
+    """Return the read with these fields added to its outputs. Id 0 is ignored."""
     further = [one for one in dict.fromkeys(field_ids) if one and one not in read.output_field_ids]
     for field in entry.schema.fields:
         if field.field_id in further:
@@ -295,7 +305,7 @@ def with_fields(entry: CollectionEntry, read: ShardRead, field_ids: Sequence[int
 
 
 def search_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchReply:
-    """What the client gets of a search's hits."""
+    """Convert a search's hits to the client's reply."""
     return SearchReply(
         collection=entry.name,
         primary_field=entry.primary.name,
@@ -312,8 +322,7 @@ def search_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> Search
 
 
 def _owners(entry: CollectionEntry, keys: Column | None) -> Sequence[ShardPlace]:
-    """The shards that can hold these keys. `keys` None: any shard may. No keys: one shard, which answers that it has
-    none."""
+    """Return the shards that can hold these keys: all for None, and one for no keys, which returns an empty result."""
     if keys is None or len(entry.shards) == 1:
         return entry.shards
     numbers = distinct(shards_of(keys, len(entry.shards)))
@@ -321,7 +330,7 @@ def _owners(entry: CollectionEntry, keys: Column | None) -> Sequence[ShardPlace]
 
 
 def query_count_of(request: SearchRequest) -> int:
-    """How many queries the request has."""
+    """Return the request's number of queries (nq). Raises RequestError if it is invalid."""
     count = len(request.queries) if request.ids is None else len(request.ids)
     if not 1 <= count <= QUERY_COUNT_MAX:
         raise RequestError(

@@ -1,6 +1,6 @@
-"""From shards' answers to the client's: merged, cut to the page, rounded.
+"""Reduces the shards' results for the client: merges them, cuts the page and rounds the scores.
 
-One shard's answer is in order and without repeated keys already and passes untouched where there is no offset.
+A single shard's result is already sorted and deduplicated, and passes through unchanged if there is no offset.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from elanus.search.merging.reduce import position_in_run, taken
 
 
 def reduce_hits(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
-    """The best hits (or groups) of each query, best first, equal scores by key, each key once."""
+    """Return each query's best hits or groups, best first, deduplicated, with ties ordered by primary key."""
     return parts[0] if len(parts) == 1 else merge_searched(parts, vector)
 
 
 def page_of(hits: Hits, limit: int, offset: int) -> Hits:
-    """Of each query's hits those at [offset, offset + limit); of a grouped search the hits of its groups there."""
+    """Return each query's hits in [offset, offset + limit). In a grouped search the range counts groups."""
     queries = np.repeat(np.arange(len(hits.counts)), hits.counts)
     places = group_positions(hits) if hits.groups is not None else position_in_run(queries)
     inside = (places >= offset) & (places < offset + limit)
@@ -31,7 +31,7 @@ def page_of(hits: Hits, limit: int, offset: int) -> Hits:
 
 
 def rounded(scores: np.ndarray, decimals: int) -> np.ndarray:
-    """Scores with that many decimals (-1: as they are)."""
+    """Round scores to `decimals` places (-1: unchanged)."""
     if decimals < 0:
         return scores
     factor = 10.0**decimals
@@ -39,7 +39,7 @@ def rounded(scores: np.ndarray, decimals: int) -> np.ndarray:
 
 
 def rounded_half_up(scores: np.ndarray, decimals: int) -> np.ndarray:
-    """As `rounded`, but halves go up, which is how fused scores are rounded."""
+    """Like `rounded`, but round halves up, as is done for fused scores."""
     if decimals < 0:
         return scores
     factor = 10.0**decimals
@@ -47,12 +47,12 @@ def rounded_half_up(scores: np.ndarray, decimals: int) -> np.ndarray:
 
 
 def merge_parts(parts: Sequence[Found], read: ShardRead) -> Found:
-    """The shards' answers as one: of each key the newest row, in the order of the read."""
+    """Merge the shards' results in the read's order, keeping the newest row of each key."""
     return parts[0] if len(parts) == 1 else merged(parts, read)
 
 
 def cut_found(found: Found, limit: int, offset: int) -> Found:
-    """Rows [offset, offset + limit); limit -1: all."""
+    """Return rows [offset, offset + limit), or all rows if `limit` is -1."""
     if limit < 0 or (not offset and found.row_count <= limit):
         return found
     start, stop = min(offset, found.row_count), min(offset + limit, found.row_count)

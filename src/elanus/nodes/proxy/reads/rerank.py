@@ -1,5 +1,4 @@
-"""Hits in the order of a ranker, also one that asks a model: that is given the rows which the searches found, whatever
-their order, and its scores are the only ones that count."""
+"""Reranks hits. A model ranker scores every row that the searches found, and its scores replace theirs."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ from elanus.search.ranking.fusion import GroupOrder, fuse
 
 
 def check_model(entry: CollectionEntry, ranker: AnyRanker | None) -> None:
-    """Refuse a model that cannot be asked, before anything is searched for it."""
+    """Reject an unusable reranking model before any search is run."""
     if isinstance(ranker, ByModel):
         entry.services.models.judge(ranker.params)
 
@@ -31,8 +30,7 @@ async def ranked(
     ranker: AnyRanker,
     order: GroupOrder | None = None,
 ) -> Hits:
-    """All rows (or elements) of the searches, as `search.fuse` says. The hits bring the field that the ranker looks
-    at."""
+    """Fuse the searches' rows or elements with `search.ranking.fusion`. Hits must carry the ranker's input field."""
     cost_us = merging_us(parts)
     if not isinstance(ranker, ByModel):
         return await run_weighed(compute, cost_us, fuse, parts, metrics, ranker, order)

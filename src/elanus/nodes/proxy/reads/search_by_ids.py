@@ -1,6 +1,6 @@
-"""Searching by primary keys: the vectors of stored rows become the queries, or their texts where texts are searched.
+"""Search by primary keys: the stored rows' vectors, or their texts in a full-text search, become the queries.
 
-Query i is the i-th of the keys as they are named. A row without a vector is a query without hits.
+Query i belongs to the i-th key of the request. A row without a vector yields a query without hits.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from elanus.nodes.proxy.reads.search_plan import SearchPlan
 from elanus.search.merging.reduce import empty_hits, key_ranks
 
 _LISTED_MAX = 64
-"""Missing keys that a refusal names."""
+"""Maximum number of missing keys listed in an error."""
 
 
 def asked_field(entry: CollectionEntry, plan: SearchPlan) -> FieldSchema:
-    """The field whose values can be asked: that which is searched, or the text that its terms are of."""
+    """Return the field that supplies the queries: the searched field, or its input text for BM25."""
     function = entry.functions.filling(plan.field.field_id) if plan.field.holds_terms else None
     return plan.field if function is None else next(f for f in entry.schema.fields if f.field_id in function.input_ids)
 
@@ -35,7 +35,7 @@ def asked_field(entry: CollectionEntry, plan: SearchPlan) -> FieldSchema:
 def read_of_ids(
     entry: CollectionEntry, ids: Column, field: FieldSchema, plan: SearchPlan, fresh: Freshness
 ) -> ShardRead:
-    """The query for what these rows hold in the field; keys of the wrong type and repeated keys are refused."""
+    """Build the query for these rows' values of `field`. Rejects duplicate keys and keys of the wrong type."""
     is_number = isinstance(ids.values, np.ndarray)
     if is_number is entry.primary.data_type.is_string:
         wanted = "varchar" if entry.primary.data_type.is_string else "int64"
@@ -58,9 +58,10 @@ def read_of_ids(
 
 
 def with_vectors(request: SearchRequest, field: FieldSchema, found: Found) -> tuple[SearchRequest, Rows]:
-    """The request with the rows' values as its queries, and which of the keys it names have one.
+    """Return the request with the rows' values as its queries, and the positions of the keys that have a value.
 
-    Its consistency is the moment at which the rows had these values: iterators search as of then, other searches later.
+    Its consistency is set to the timestamp at which the values were read: iterators search exactly there, other
+    searches there or later.
     """
     assert request.ids is not None
     if found.row_count != len(request.ids):
@@ -86,7 +87,7 @@ def _missing(ids: Column, keys: Column | None) -> str:
 
 
 def spread(hits: Hits, places: Rows, query_count: int) -> Hits:
-    """The hits of some queries as those of all: the others have none."""
+    """Expand the hits of the queries at `places` to all queries; the others get none."""
     if len(places) == query_count:
         return hits
     counts = np.zeros(query_count, np.int64)
@@ -95,6 +96,6 @@ def spread(hits: Hits, places: Rows, query_count: int) -> Hits:
 
 
 def no_hits(entry: CollectionEntry, query_count: int) -> Hits:
-    """The answer when no query has a vector."""
+    """Return the empty result for a search in which no query has a vector."""
     text = entry.primary.data_type.is_string
     return empty_hits(query_count, pa.array([], pa.large_string()) if text else None)

@@ -1,15 +1,14 @@
-"""Pages of a search iterator: cuts of one exact ranking of all rows at one moment, so that none comes twice or never.
+"""The search iterator: batches are slices of one exact ranking at one timestamp, so no row repeats or is skipped.
 
-A client sends back with each page what the one before said of where to go on: a number, for Milvus the worst score.
-That tells nothing of rows that score the same, so here it is a place in the ranking. Whoever gets the next page, this
-proxy or another one, can make the ranking again and answer alike.
+With each request the client returns the previous batch's bound, which in Milvus is its worst score. A score cannot
+resume within ties, so here the bound is a position in the ranking. Any proxy that gets the next request can recompute
+the ranking and give the same answer.
 
-Which rows have outlived their time is settled when an iterator begins. Its name tells every proxy when that was: the
-moment that the rows are of may lie long before, where nobody has written since.
+TTL expiry is evaluated once, when the iterator starts. The iterator's token carries that time to every proxy, because
+the read timestamp can be much older on an idle collection.
 
-To make the ranking for every page would be a waste: a stretch of it, keys and scores alone, is kept for the pages that
-follow. A stretch ends where a score ends, and the next one holds what is strictly worse. Nothing depends on its being
-there.
+To avoid recomputing the ranking for every batch, a stretch of it (keys and scores only) is cached. A stretch never
+splits a tie, so the next one holds the strictly worse scores. Correctness does not depend on the cache.
 """
 
 from __future__ import annotations
@@ -43,17 +42,20 @@ from elanus.nodes.proxy.shard_router import Routes
 from elanus.search.merging.reduce import empty_hits, key_ranks
 
 STRETCH_ROWS: Final = TOP_K_MAX
-"""Places of a ranking that are asked for at once; more where that many rows score the same."""
+"""Ranking positions fetched at once; more if that many rows tie."""
 STRETCH_GROWTH: Final = 8
 KEPT_BYTES_MAX: Final = 64 * MIB
-"""Of all stretches that are kept."""
+"""Total size of all cached stretches."""
 _NAME: Final = re.compile("[0-9a-f]{16}-([0-9a-f]{1,11})")
-"""Of an iterator: the last part is when it began, which a longer one could not be."""
+"""An iterator token. The last part is its start time in hex; a longer one cannot be a valid time."""
 
 
 class Stretch(NamedTuple):
-    """Places from `start` on of a ranking at `timestamp`. `is_last`: nothing follows. `bound`: the score up to which
-    every row is in it, or before it; None before the first one."""
+    """The ranking at `timestamp`, from position `start` on.
+
+    `is_last`: nothing follows. `bound`: every row up to this score is in this stretch or an earlier one; None before
+    the first.
+    """
 
     start: int
     keys: Column
@@ -64,11 +66,11 @@ class Stretch(NamedTuple):
 
     @property
     def end(self) -> int:
-        """The place after the last one."""
+        """The position after the last row."""
         return self.start + len(self.scores)
 
     def cut(self, start: int, end: int) -> Stretch:
-        """Those of these places that are in it."""
+        """Return the part of the stretch within positions [start, end)."""
         first, last = (min(max(place - self.start, 0), len(self.scores)) for place in (start, end))
         return self._replace(
             start=self.start + first, keys=self.keys.slice(first, last), scores=self.scores[first:last]
@@ -76,19 +78,19 @@ class Stretch(NamedTuple):
 
 
 class Stretches:
-    """The stretch last asked for of each ranking, the oldest out first."""
+    """An LRU cache of the latest stretch of each ranking."""
 
     def __init__(self) -> None:
         self._kept: OrderedDict[bytes, Stretch] = OrderedDict()
         self._bytes = 0
 
     def before(self, key: bytes, place: int) -> Stretch | None:
-        """The one kept, unless it begins behind the place."""
+        """Return the cached stretch, unless it starts after `place`."""
         found = self._kept.get(key)
         return None if found is None or found.start > place else found
 
     def keep(self, key: bytes, stretch: Stretch) -> None:
-        """From now on this one."""
+        """Cache a stretch, replacing the ranking's previous one."""
         old = self._kept.pop(key, None)
         self._bytes += _size(stretch) - (0 if old is None else _size(old))
         self._kept[key] = stretch
@@ -101,7 +103,7 @@ def _size(stretch: Stretch) -> int:
 
 
 class PageReader:
-    """Answers searches that ask for a page."""
+    """Serves the batches of search iterators."""
 
     def __init__(self, runtime: Runtime, reader: Reader, routes: Routes) -> None:
         self._runtime = runtime
@@ -110,7 +112,7 @@ class PageReader:
         self._stretches = Stretches()
 
     async def search(self, request: SearchRequest) -> SearchReply:
-        """The page, and where the next one begins."""
+        """Return the next batch and the position at which the following one starts."""
         return await self._routes.with_entry(request, lambda entry: self._search(entry, request))
 
     async def _search(self, entry: CollectionEntry, request: SearchRequest) -> SearchReply:
@@ -130,7 +132,7 @@ class PageReader:
             request, places = await self._reader.with_stored_vectors(entry, request, plan, fresh, begun_ms)
             if not len(places):
                 return self._reply(entry, plan, empty_hits(1), name, begin)
-            # The pages that follow look for the vector at the moment of this one.
+            # Later batches look up the vector at this batch's timestamp.
             fresh = freshness(request.consistency, entry, is_iterator=True)
         looked_at = () if ranker is None else (ranker.input_field_id,)
         read = with_fields(entry, await self._reader.search_read(entry, request, plan, fresh), looked_at)
@@ -149,7 +151,7 @@ class PageReader:
     async def _places(
         self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, identity: bytes, begin: int, end: int
     ) -> Stretch:
-        """The places [begin, end) of the ranking, as many as it has."""
+        """Return positions [begin, end) of the ranking, or fewer at its end."""
         known = self._stretches.before(_at(identity, read.at_timestamp), begin)
         known = known or Stretch(0, empty_hits(1).keys, np.empty(0, np.float32), read.at_timestamp)
         while known.end < end and not known.is_last:
@@ -163,7 +165,7 @@ class PageReader:
     async def _following(
         self, entry: CollectionEntry, plan: SearchPlan, read: ShardRead, bound: float | None
     ) -> Stretch:
-        """What is strictly worse than `bound`, best first, up to where a score ends."""
+        """Fetch the rows strictly worse than `bound`, best first, without splitting a tie."""
         assert read.vector is not None
         radius, inner = beyond(plan, bound)
         count = STRETCH_ROWS
@@ -181,7 +183,7 @@ class PageReader:
             read = _pinned(read, hits.read_timestamp)
 
     async def _with_fields(self, entry: CollectionEntry, read: ShardRead, found: Stretch) -> Hits:
-        """The rows as hits with the fields that are asked for, which stretches do without."""
+        """Return the rows as hits with their output fields, which stretches do not store."""
         hits = Hits(
             counts=np.array([len(found.scores)]),
             keys=found.keys,
@@ -216,19 +218,21 @@ class PageReader:
 
 
 def asks_for_page(request: SearchRequest) -> bool:
-    """Whether this is a page of an iterator that the server pages; older clients page by ranges."""
+    """Return whether this is a server-side (v2) iterator request. Legacy clients iterate with range searches."""
     return request.params.get("search_iter_v2", "").lower() == "true"
 
 
 def page_end(begin: int, size: int) -> int:
-    """Where a page of that size ends. Clients keep the place as a float32: beyond 16 million places, which that cannot
-    tell apart one by one, a page is a few rows longer."""
+    """Return a batch's end position, rounded up to a float32, the type in which clients store it.
+
+    Beyond 16 million rows, this makes a batch a few rows longer.
+    """
     end = np.float32(begin + size)
     return int(end if int(end) >= begin + size else np.nextafter(end, np.float32(np.inf)))
 
 
 def beyond(plan: SearchPlan, bound: float | None) -> tuple[float | None, float | None]:
-    """Radius and range filter of the search: the request's own, narrowed to what is worse than `bound`."""
+    """Return the request's radius and range filter, narrowed to scores worse than `bound`."""
     radius, near = plan.radius, plan.range_filter
     if bound is None:
         return radius, near
@@ -239,13 +243,13 @@ def beyond(plan: SearchPlan, bound: float | None) -> tuple[float | None, float |
 
 
 def begun_at(name: str) -> int:
-    """When an iterator of that name began, in unix milliseconds; 0 where another release has named it."""
+    """Return the iterator's start time in Unix milliseconds, or 0 if another release issued the token."""
     found = _NAME.fullmatch(name)
     return 0 if found is None else int(found.group(1), 16)
 
 
 def _pinned(read: ShardRead, timestamp: int) -> ShardRead:
-    """The read at that moment; as it is without one."""
+    """Return the read pinned to `timestamp`, or unchanged if that is 0."""
     if not timestamp:
         return read
     return msgspec.structs.replace(
@@ -257,11 +261,11 @@ def _pinned(read: ShardRead, timestamp: int) -> ShardRead:
 
 
 _PAGE_KEYS: Final = ("search_iter_id", "search_iter_last_bound", "search_iter_batch_size", "topk", "limit")
-"""Parameters that say which page, and not of what."""
+"""Parameters that select the batch but do not affect the ranking."""
 
 
 def _identity(entry: CollectionEntry, request: SearchRequest, living_at_us: int) -> bytes:
-    """The same for all pages of an iterator, but for their moment, and for no others."""
+    """Return a key that, together with the read timestamp, identifies an iterator's ranking."""
     params = {key: value for key, value in request.params.items() if key not in _PAGE_KEYS}
     where = (entry.collection_id, entry.schema.version, request.partitions, living_at_us)
     asked = (sorted(params.items()), request.filter)

@@ -1,4 +1,4 @@
-"""Asks the shards of a collection: each node once for all that it serves."""
+"""Fans reads out to a collection's shards, with one call per node for all shards that it serves."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from elanus.nodes.proxy.shard_router import Routes
 
 P = TypeVar("P", Hits, Found)
 Nodes = Sequence[tuple[Streaming, Sequence[int]]]
-"""Each with the places of the shards that it is asked about."""
+"""Nodes, each with the indices of the shards to read from it."""
 
 
 class Shards:
-    """See the module's head."""
+    """Sends reads to shards and aligns their read timestamps."""
 
     def __init__(self, routes: Routes) -> None:
         self._routes = routes
@@ -33,16 +33,17 @@ class Shards:
         moments: Sequence[int] = (),
         one_moment: bool = False,
     ) -> Sequence[Sequence[P]]:
-        """Each shard's answers to the reads, which are all searches (`Hits`) or all queries (`Found`).
+        """Return each shard's results for the reads, which are all searches (`Hits`) or all queries (`Found`).
 
-        A shard answers all of them at one timestamp: its own of `moments`, where they are given. With `one_moment` all
-        shards answer at the same."""
+        A shard serves all the reads at one timestamp: its entry in `moments`, if given. With `one_moment`, all shards
+        use the same timestamp.
+        """
         found = await self._answers(shards, reads, kind, moments)
         if not one_moment:
             return found
-        # An iterator reads all its pages at this timestamp, and must find the same rows each time. Each shard gives
-        # timestamps by its own clock, so a shard that is behind could still give a later write a lower one, which would
-        # then appear on the next page. Once it was asked for this timestamp, it gives higher ones only.
+        # An iterator reads all its batches at this timestamp and must see the same rows each time. Each shard assigns
+        # timestamps by its own clock, so a lagging shard could give a later write a lower one, and the row would appear
+        # in the next batch. Once a shard has been read at this timestamp, it assigns only higher ones.
         moment = max(answers[0].read_timestamp for answers in found)
         behind = [place for place, answers in enumerate(found) if answers[0].read_timestamp != moment]
         if behind:
@@ -54,7 +55,7 @@ class Shards:
     async def _answers(
         self, shards: Sequence[ShardPlace], reads: Sequence[ShardRead], kind: type[P], moments: Sequence[int]
     ) -> list[Sequence[P]]:
-        """One node answers all reads of a shard: others may not have come to the timestamp of the first answer yet."""
+        """Send all of a shard's reads to one node, since others may not have reached the first result's timestamp."""
         nodes = self._routes.readers(shards)
         moments = moments or [reads[0].at_timestamp] * len(shards)
         first = await _answered(nodes, shards, reads[0], moments, kind)
@@ -68,7 +69,7 @@ class Shards:
 async def _answered(
     nodes: Nodes, shards: Sequence[ShardPlace], read: ShardRead, moments: Sequence[int], kind: type[P]
 ) -> list[P]:
-    """Each shard's answer to the read at its moment."""
+    """Return each shard's result for the read, at its timestamp in `moments`."""
     found: dict[int, ReadAnswer] = {}
 
     async def ask(node: Streaming, places: Sequence[int]) -> None:
@@ -88,7 +89,7 @@ async def _asked(node: Streaming, reads: ShardReads) -> Sequence[ReadAnswer]:
         return [await asked(node, reads.each[0])]
     try:
         return await node.read_shards(reads)
-    except NotOfferedError:  # It is of an older release.
+    except NotOfferedError:  # The node runs an older release.
         return await asked_each(node, reads)
 
 

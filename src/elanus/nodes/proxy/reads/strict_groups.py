@@ -1,9 +1,8 @@
-"""Further searches for grouped searches with `strict_group_size`, where every group must be full if it can be.
+"""Follow-up searches for `strict_group_size`, which requires every group to be as full as possible.
 
-A segment reports the members of its own best groups only. So the answer to the first search has the right groups, but
-members can be missing from them, those in segments where the group was not among the best. Where a group has too few,
-or may have nearer ones, the shards are searched again, at the timestamps of their first answers, for members of the
-groups found.
+A segment returns members of its own best groups only. So the first search finds the right groups, but may miss members
+in segments where the group was not among the best. If a group is short or may have nearer members, the shards are
+searched again for the groups found, at the timestamps of their first results.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from elanus.search.grouping.reduce import group_begins, group_codes, groups_of, 
 from elanus.search.merging.reduce import joined
 
 MEMBERS_MAX: Final = 1 << 20
-"""Hits that one further search may bring at most, unless a single query brings more."""
+"""Maximum hits per follow-up search, unless a single query needs more."""
 
 
 class FurtherRead(NamedTuple):
-    """A search for members of known groups by the queries [start, stop) of the first one."""
+    """A search for members of known groups, for queries [start, stop) of the first search."""
 
     start: int
     stop: int
@@ -31,7 +30,7 @@ class FurtherRead(NamedTuple):
 
 
 def needs_filling(read: ShardRead, hits: Hits) -> bool:
-    """Whether a strict group has fewer members than it may, or others."""
+    """Return whether a strict group is short of members or may be missing nearer ones."""
     if read.vector is None or read.vector.grouping is None or not read.vector.grouping.is_strict:
         return False
     if hits.may_miss_nearer:
@@ -42,7 +41,7 @@ def needs_filling(read: ShardRead, hits: Hits) -> bool:
 
 
 def further_reads(read: ShardRead, hits: Hits) -> Sequence[FurtherRead]:
-    """Searches for the members of the groups in `hits`."""
+    """Build the searches for the members of the groups in `hits`."""
     vector = read.vector
     assert vector is not None and vector.grouping is not None
     step = max(1, int((MEMBERS_MAX / (vector.k * vector.grouping.size)) ** 0.5))
@@ -65,7 +64,7 @@ def further_reads(read: ShardRead, hits: Hits) -> Sequence[FurtherRead]:
 
 
 def filled(read: ShardRead, hits: Hits, further: Sequence[tuple[FurtherRead, Sequence[Hits]]]) -> Hits:
-    """The hits of the groups that the first search found, from the shards' answers to the further searches."""
+    """Merge the results of the follow-up searches into the final hits."""
     vector = read.vector
     assert vector is not None
     parts = []

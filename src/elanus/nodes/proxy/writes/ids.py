@@ -1,4 +1,4 @@
-"""Automatic primary keys: blocks of ids from the coordinator, handed out in order; a lost block is never used."""
+"""Automatic primary keys, allocated in order from blocks of coordinator ids. A lost block is never reused."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ DRAW_ROUNDS_MAX: Final = 64
 
 
 class IdSource:
-    """Draws distinct int64 ids; asks the coordinator once per block."""
+    """Allocates unique int64 ids, calling the coordinator once per block."""
 
     def __init__(self, coordinator: Coordinator) -> None:
         self._coordinator = coordinator
         self._block = Range(0, 0)
 
     async def draw(self, count: int) -> Column:
-        """`count` fresh ids, shape (count,) int64, ascending."""
+        """Return `count` new ascending ids, int64 of shape (count,)."""
         if self._block.end - self._block.first < count:
-            # Another draw may have brought a block meanwhile: the one that is longer is kept, ids are plentiful.
+            # A concurrent call may have fetched a block meanwhile. Keep the larger one; ids are plentiful.
             block = await self._coordinator.allocate_ids(max(count, ID_BLOCK))
             if block.end - block.first > self._block.end - self._block.first:
                 self._block = block
@@ -38,11 +38,11 @@ class IdSource:
         return Column(np.arange(first, first + count))
 
     async def draw_keys(self, field: FieldSchema, count: int) -> Column:
-        """Fresh primary keys of the field's type; as VARCHAR the decimal digits."""
+        """Return new primary keys of the field's type; VARCHAR keys are decimal strings."""
         return as_keys(field, await self.draw(count))
 
     async def draw_for_shards(self, field: FieldSchema, shards: Shards, shard_count: int) -> Column:
-        """Fresh keys, the i-th of which hashes to `shards[i]`: drawn in excess, matched shard by shard."""
+        """Return new keys such that the i-th hashes to `shards[i]`, by over-allocating and matching per shard."""
         missing = np.arange(len(shards))
         chosen: list[Column] = []
         places: list[Shards] = []
@@ -60,4 +60,4 @@ class IdSource:
             if not len(missing):
                 order = np.argsort(np.concatenate(places))
                 return concatenate(chosen).take(order)
-        raise UnavailableError("could not draw ids for all shards")
+        raise UnavailableError("could not allocate ids for all shards")

@@ -1,18 +1,19 @@
-"""Partial upsert: current rows are read (Strong), the sent columns laid over them, and whole rows written.
+"""Partial upsert: reads the current rows (Strong), overlays the sent columns, and writes whole rows.
 
-Rules
-1. A record is guarded by the timestamp at which its rows were read, and the shard refuses it if one of them was
-   written since (`WriteConflictError`). Story: two clients each set another field of one row; both read, one writes,
-   the other's write would bring the first one's field back to what it was. It is refused, and looks again.
-2. A condition compares what was read, and by the guard that is so at the record's own timestamp, too. The record has
-   only the rows that met the condition: a replay decides nothing. Story: two clients have read version 3 of a row, and
-   each writes its version 4 on condition that this is greater. Both may find it so. The second record is refused; who
-   wrote it looks again, finds 4, and tells its client that the row was not written.
-3. Each shard is read and written on its own; what is written there is never repeated.
-4. Whatever can fail without a shard's doing, an array that grows too long or a function that gets no answer, is found
-   out before any shard is written.
-5. A row with an automatic key gets a new one, as in every upsert of Milvus 2. Under a condition or a path it keeps its
-   key, as in Milvus 3: another writer who has read the same row must find it again, not insert a second one.
+Rules:
+
+1. Optimistic concurrency: a record carries the timestamp at which its rows were read, and the shard rejects it
+   (`WriteConflictError`) if one of them was written since. Example: two clients set different fields of one row. Both
+   read and one writes; the other's write would revert the first field, so it is rejected and rereads.
+2. A condition is evaluated on the rows read, and the guard ensures that it still holds at the record's timestamp. The
+   record contains only the rows that met it, so WAL replay evaluates nothing. Example: two clients read version 3 of a
+   row, and each writes version 4 on condition that it is greater. The second record is rejected; its proxy rereads,
+   finds 4, and reports that the row was not written.
+3. Each shard is read and written independently, and a successful write is never repeated.
+4. Failures that do not depend on a shard, such as an array over capacity or an unresponsive function, are detected
+   before any shard is written.
+5. A row with an automatic key gets a new key, as in every Milvus 2 upsert. With a condition or a path it keeps its key,
+   as in Milvus 3, because a concurrent writer of the same row must find it again rather than insert a duplicate.
 """
 
 from __future__ import annotations
@@ -52,14 +53,14 @@ from elanus.rows.write_conditions import check_condition, rows_to_write
 KEYS_TEMPLATE: Final = "elanus_keys"
 _ENCODER: Final = msgspec.json.Encoder()
 _ROWS: Final = METRICS.counter(
-    "elanus_conditional_rows_total", "Rows of upserts with a condition, by what became of them.", ("outcome",)
+    "elanus_conditional_rows_total", "Rows of conditional upserts, by outcome.", ("outcome",)
 )
 _WRITTEN: Final = _ROWS.of("written")
 _SKIPPED: Final = _ROWS.of("skipped")
 
 
 class PartialUpserter:
-    """See the module's head."""
+    """Runs partial and conditional upserts as a read-modify-write per shard."""
 
     def __init__(self, clock: Clock, routes: Routes, reader: Reader) -> None:
         self._clock = clock
@@ -67,7 +68,7 @@ class PartialUpserter:
         self._reader = reader
 
     async def upsert(self, request: InsertRequest, patch: Patch, shards: Shards) -> MutationReply:
-        """Write the patch; `shards`: where the rows are."""
+        """Apply the patch. `shards` holds each row's shard number."""
         entry = patch.entry
         parts = [(shard, patch.part(rows)) for shard, rows in rows_by_shard(shards, len(entry.shards))]
         drafts = await asyncio.gather(*[self._drafted(request, entry, shard, part) for shard, part in parts])
@@ -97,7 +98,7 @@ class PartialUpserter:
         )
 
     async def _drafted(self, request: InsertRequest, entry: CollectionEntry, shard: int, patch: Patch) -> _Draft:
-        """What to write, by what the rows are now; looks again while the shard moves."""
+        """Read the current rows and build the record to write, retrying while the shard moves."""
         retries = self._routes.retries()
         while True:
             try:
@@ -114,7 +115,7 @@ class PartialUpserter:
         if not len(keys):
             return _Draft(None, patch.rows, keys, found.read_timestamp)
         batch = await patch.entry.functions.completed(patch.applied(keys, places, found))
-        # By the schema that the patch was checked by: a field that came since must not lose its values.
+        # Use the schema that the patch was validated against, so that a field added since cannot lose its values.
         record = upsert_record(patch.entry, entry.shards[shard], batch, patch.victims, patch.partition_id)
         record = msgspec.structs.replace(record, guard_timestamp=found.read_timestamp)
         return _Draft(record, patch.rows, keys, found.read_timestamp)
@@ -122,8 +123,7 @@ class PartialUpserter:
     async def _write(
         self, request: InsertRequest, entry: CollectionEntry, draft: _Draft, shard: int, patch: Patch
     ) -> _Draft:
-        """Write the record, and draft it again while others get in between or the shard moves. Returns what was
-        written, and when."""
+        """Write the record, rebuilding it after conflicts and shard moves. Return what was written, and when."""
         retries = self._routes.retries()
         while draft.record is not None:
             try:
@@ -140,7 +140,7 @@ class PartialUpserter:
         return draft
 
     async def _current(self, shard: ShardPlace, patch: Patch) -> Found:
-        """The rows with the victims' keys as they are now, all fields."""
+        """Read all fields of the current rows with the patch's keys."""
         entry = patch.entry
         read = ShardRead(
             vchannel=shard.vchannel,
@@ -157,8 +157,10 @@ class PartialUpserter:
 
 
 class _Draft(NamedTuple):
-    """The record of those rows of the request (`rows`) that are to be written in one shard, None if there are none;
-    their keys afterwards; and the time at which that was found or, once written, that of the record."""
+    """One shard's record (None if no row is to be written), with its rows' request positions and resulting keys.
+
+    `timestamp` is the read timestamp, or the record's own once it is written.
+    """
 
     record: ShardWrite | None
     rows: Rows
@@ -168,8 +170,10 @@ class _Draft(NamedTuple):
 
 @dataclass(frozen=True)
 class Patch:
-    """Columns to be laid over current rows or, by `changes`, to be put into what is there. `rows` are their places in
-    the request; `fresh_keys` those that rows get if the collection makes the keys."""
+    """Columns that replace the current values or, through `changes`, modify them in place.
+
+    `rows` are their positions in the request. `fresh_keys` are the rows' new keys if the collection has automatic ids.
+    """
 
     entry: CollectionEntry
     partition_id: int
@@ -180,14 +184,14 @@ class Patch:
     fresh_keys: Column | None = None
 
     def check(self) -> None:
-        """What can be told before anything is read."""
+        """Run the checks that need no stored rows."""
         check_replacements(self.entry, self.changes, self.sent)
         if self.condition is not None:
             check_condition(self.entry, self.condition, self.changes, self.sent)
 
     @property
     def victims(self) -> Column:
-        """The keys that rows have until then."""
+        """The primary keys of the rows being replaced."""
         return self.sent[self.entry.primary.name]
 
     @property
@@ -195,20 +199,20 @@ class Patch:
         return any(change.operation is FieldOperation.REPLACE_AT for change in self.changes.values())
 
     def part(self, rows: Rows) -> Patch:
-        """The patch of these rows only."""
+        """Return the patch for these rows only."""
         fresh_keys = None if self.fresh_keys is None else self.fresh_keys.take(rows)
         sent = {name: column.take(rows) for name, column in self.sent.items()}
         return replace(self, sent=sent, rows=self.rows[rows], fresh_keys=fresh_keys)
 
     def meeting(self, condition: WriteCondition, places: Rows, found: Found) -> tuple[Patch, Rows]:
-        """The patch of the rows that meet the condition, and their places in `found`."""
+        """Return the patch for the rows that meet the condition, and their positions in `found`."""
         name = condition.field
         stored = found.fields.get(self.entry.fields[name].field_id)
         chosen = np.flatnonzero(rows_to_write(condition, self.victims, places, self.sent[name], stored))
         return self.part(chosen), places[chosen]
 
     def keys_at(self, places: Rows) -> Column:
-        """The keys that rows have afterwards (rule 5)."""
+        """Return the rows' primary keys after the upsert (rule 5)."""
         if self.fresh_keys is None:
             return self.victims
         if self.condition is None and not self._names_places:
@@ -217,8 +221,10 @@ class Patch:
         return concatenate([self.victims, self.fresh_keys]).take(np.arange(count) + np.where(places < 0, count, 0))
 
     def applied(self, keys: Column, places: Rows, found: Found) -> Batch:
-        """Whole rows: current values, the sent columns over them; new rows where nothing was found. Of the outputs of
-        functions only those that stay as they are."""
+        """Build whole rows by overlaying the sent columns on the current values; missing rows are created.
+
+        Function outputs are included only if they are unchanged.
+        """
         count = len(places)
         if self._names_places and (places < 0).any():
             key = key_at(self.victims, int(np.argmin(places)))
@@ -251,21 +257,21 @@ class Patch:
         return Batch(count, columns)
 
     def _check_structs(self, columns: Mapping[int, Column]) -> None:
-        """A part that was sent alone must fit the others."""
+        """Check that separately sent sub-fields have the same lengths as the rest of their struct array."""
         structs = {self.entry.fields[name].struct_name for name in self.sent} - {""}
         if structs:
             named = {field.name: columns[field.field_id] for field in self.entry.schema.fields if field.struct_name}
             check_lengths(self.entry.fields, named, sorted(structs))
 
     def _stays(self, output: FieldSchema) -> bool:
-        """Whether no input was sent of the function that fills the field."""
+        """Return whether the patch leaves all inputs of this output's function unchanged."""
         function = self.entry.functions.filling(output.field_id)
         sent = {self.entry.fields[name].field_id for name in self.sent}
         return function is not None and sent.isdisjoint(function.input_ids)
 
 
 def places_of(keys: Column, found: Found) -> Rows:
-    """For each key its row in `found`, -1 where it is not there."""
+    """Return each key's row in `found`, or -1 if it is absent."""
     if found.keys is None or not found.row_count:
         return np.full(len(keys), -1, np.int64)
     if isinstance(keys.values, np.ndarray):
@@ -276,7 +282,7 @@ def places_of(keys: Column, found: Found) -> Rows:
 
 
 def _kept(field: FieldSchema, current: Column | None, places: Rows, count: int) -> Column:
-    """Current values where the row is known; default or null where it is new, or a refusal if it must be given."""
+    """Return the current values for existing rows, and the default or null for new ones. Raises if one is required."""
     new = places < 0
     if current is None or new.all():
         return absent(field, count)
@@ -288,7 +294,7 @@ def _kept(field: FieldSchema, current: Column | None, places: Rows, count: int) 
 
 
 def _arrays(field: FieldSchema, current: Column | None, places: Rows) -> Column:
-    """Current values of a field that is changed in place; an empty array where the row is new."""
+    """Return the current values of a field that is modified in place, with an empty array for new rows."""
     new = places < 0
     empty = Column(filler(field, 1), None if not field.nullable else np.zeros(1, np.bool_))
     known = empty if current is None else concatenate([current, empty])
@@ -296,7 +302,7 @@ def _arrays(field: FieldSchema, current: Column | None, places: Rows) -> Column:
 
 
 def _merged(sent: Column, current: Column | None, places: Rows) -> Column:
-    """Dynamic objects key by key, the sent ones winning; whole-column calls only."""
+    """Merge dynamic field objects key by key, with the sent values winning. Uses whole-column calls only."""
     known = np.flatnonzero(places >= 0)
     if current is None or not len(known):
         return sent

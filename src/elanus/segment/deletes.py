@@ -26,6 +26,8 @@ from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.cache.small_file_cache import once_if_small
 
 ALL_PARTITIONS: Final = 0
+RECORD_OVERHEAD_BYTES: Final = 600
+"""Memory of the Python objects of one buffered delete record."""
 Timestamps = npt.NDArray[np.uint64]
 
 
@@ -105,6 +107,10 @@ def _decoded(data: bytes | memoryview) -> Deletes:
     return Deletes(from_arrow(table.column("key")), timestamps, partition_ids)
 
 
+def _memory_bytes(deletes: Deletes) -> int:
+    return RECORD_OVERHEAD_BYTES + deletes.keys.nbytes + deletes.timestamps.nbytes + deletes.partition_ids.nbytes
+
+
 class DeleteLog:
     """Buffer of a shard's recent deletes by log position, for segments that apply them later."""
 
@@ -113,12 +119,14 @@ class DeleteLog:
         self._parts: list[Deletes] = []
         self.count = 0
         """Number of buffered deletes."""
+        self.memory_bytes = 0
 
     def add(self, position: Position, deletes: Deletes) -> None:
         """Append a delete record. Positions must increase."""
         self._positions.append(position)
         self._parts.append(deletes)
         self.count += len(deletes)
+        self.memory_bytes += _memory_bytes(deletes)
 
     @property
     def last(self) -> Position | None:
@@ -138,14 +146,15 @@ class DeleteLog:
         """Discard the deletes at or below `position`."""
         count = bisect_right(self._positions, position)
         del self._positions[:count], self._parts[:count]
-        self.count = sum(len(part) for part in self._parts)
+        self.count = sum(map(len, self._parts))
+        self.memory_bytes = sum(map(_memory_bytes, self._parts))
 
     def touches_since(self, keys: Values, timestamp: int) -> bool:
         """Return whether any of `keys` was deleted after `timestamp`."""
-        for part in self._parts:
+        for part in reversed(self._parts):
             recent = part.timestamps > np.uint64(timestamp)
-            if not recent.any():
-                continue
+            if len(part) and not recent.any():
+                break
             named = part.keys.values
             same = np.isin(named, keys) if isinstance(named, np.ndarray) else np.asarray(pc.is_in(named, keys))
             if (same & recent).any():

@@ -1,18 +1,17 @@
 """Growing segments: rows that are durable in the WAL but not yet flushed.
 
-One streaming node owns a growing segment and only one task modifies it. Buffers grow by doubling and are never
-overwritten below the row count, so a `GrowingReader` taken at n rows stays valid while more rows are appended.
+One streaming node owns a growing segment and only one task modifies it. Its buffers (`growing_columns`) are
+append-only, so a `GrowingReader` taken at n rows stays valid while more rows are appended.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
-import pyarrow as pa
 
 from elanus.base.limits import MIB
 from elanus.expr import ShredCache
@@ -25,6 +24,7 @@ from elanus.model.columns import Batch, Column, Mask, Rows, Values
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.deletes import Deletes, Timestamps, hide
+from elanus.segment.growing_columns import GrowingArray, GrowingColumn
 from elanus.segment.interim_index import InterimHeads
 from elanus.segment.pk_index import KeyRuns
 from elanus.segment.reader import Visibility, filled_in, visible_rows
@@ -34,107 +34,11 @@ PREFIX_MASKS_MAX: Final = 64
 PREFIX_MASK_BYTES_MAX: Final = 16 * MIB
 COMPARED_MAX: Final = 8
 """Up to this many partition ids are compared one by one; larger sets use `np.isin`."""
-_ROWS_MIN: Final = 1024
-RESERVED_FROM_BYTES: Final = MIB
-RESERVED_BYTES: Final = 160 * MIB
-"""An array that outgrows `RESERVED_FROM_BYTES` jumps to this size, which holds a typical segment.
-
-The OS commits pages only when they are written. Repeated doubling would cost more than ingesting the rows, and would
-block the event loop for tens of milliseconds.
-"""
+ROW_OVERHEAD_BYTES: Final = 44
+"""Memory per row beyond its values: two timestamps, the partition, the key index entry and a squared norm."""
 TAKEN_BYTE_US: Final = 0.002
 """Cost of copying one byte into memory that is not yet committed, including page faults."""
 _NO_ROWS: Final = np.zeros(0, np.bool_)
-
-
-class _Staged(NamedTuple):
-    """Values already copied into `data` after its first `row_count` rows."""
-
-    values: npt.NDArray[Any]
-    row_count: int
-    data: npt.NDArray[Any]
-
-
-class _Array:
-    """An append-only NumPy array. Earlier views stay valid."""
-
-    def __init__(self, like: npt.NDArray[Any]) -> None:
-        self._data = np.empty((_ROWS_MIN, *like.shape[1:]), like.dtype)
-        self._count = 0
-        self._staged: _Staged | None = None
-
-    def stage(self, values: npt.NDArray[Any]) -> None:
-        """Copy values past the last row, where readers do not look, so that `extend` only raises the row count.
-
-        May run on any thread. `values` must be immutable, and the same object must be passed to `extend`.
-        """
-        count, data = self._count, self._data
-        end = count + len(values)
-        if end > len(data):
-            data = _with_room(data, count, end)
-        data[count:end] = values
-        self._staged = _Staged(values, count, data)
-
-    def extend(self, values: npt.NDArray[Any]) -> None:
-        staged, self._staged = self._staged, None
-        end = self._count + len(values)
-        if staged is not None and staged.values is values and staged.row_count == self._count:
-            self._data, self._count = staged.data, end
-            return
-        if end > len(self._data):
-            self._data = _with_room(self._data, self._count, end)
-        self._data[self._count : end] = values
-        self._count = end
-
-    def view(self, count: int) -> npt.NDArray[Any]:
-        return self._data[:count]
-
-
-def _with_room(data: npt.NDArray[Any], count: int, end: int) -> npt.NDArray[Any]:
-    """Copy the first `count` rows into a larger array with capacity for at least `end` rows."""
-    reserved = RESERVED_BYTES * len(data) // data.nbytes if data.nbytes >= RESERVED_FROM_BYTES else 0
-    grown = np.empty((max(end, 2 * len(data), reserved), *data.shape[1:]), data.dtype)
-    grown[:count] = data[:count]
-    return grown
-
-
-class _ArrowChunks:
-    """An append-only Arrow column. A read concatenates the chunks and caches the result."""
-
-    def __init__(self, like: pa.Array) -> None:
-        self._chunks: list[pa.Array] = [like[:0]]
-
-    def extend(self, values: pa.Array) -> None:
-        self._chunks.append(values)
-
-    def view(self, count: int) -> pa.Array:
-        if len(self._chunks) > 1:
-            self._chunks = [pa.concat_arrays(self._chunks)]
-        return self._chunks[0][:count]
-
-
-class _GrowingColumn:
-    """The values of one field, with a validity mask once the first null arrives."""
-
-    def __init__(self, like: Column) -> None:
-        self._values: _Array | _ArrowChunks
-        self._values = _Array(like.values) if isinstance(like.values, np.ndarray) else _ArrowChunks(like.values)
-        self._valid: _Array | None = None
-
-    def stage(self, column: Column) -> None:
-        if isinstance(self._values, _Array):
-            self._values.stage(np.asarray(column.values))
-
-    def extend(self, column: Column, rows_before: int) -> None:
-        self._values.extend(column.values)
-        if column.valid is not None and self._valid is None:
-            self._valid = _Array(column.valid)
-            self._valid.extend(np.ones(rows_before, np.bool_))
-        if self._valid is not None:
-            self._valid.extend(np.ones(len(column), np.bool_) if column.valid is None else column.valid)
-
-    def view(self, count: int) -> Column:
-        return Column(self._values.view(count), None if self._valid is None else self._valid.view(count))
 
 
 class GrowingSegment:
@@ -150,13 +54,13 @@ class GrowingSegment:
         self.first_position = ORIGIN
         self.last_position = ORIGIN
         self.deleted_count = 0
-        self._columns: dict[int, _GrowingColumn] = {}
+        self._columns: dict[int, GrowingColumn] = {}
         self._fields: dict[int, FieldSchema] = {}
         """The field of every column, including dropped fields that a read in flight may still need."""
-        self._timestamps = _Array(np.empty(0, np.uint64))
-        self._deleted_at = _Array(np.empty(0, np.uint64))
-        self._partitions = _Array(np.empty(0, np.int64))
-        self._squares: dict[int, _Array] = {}
+        self._timestamps = GrowingArray(np.empty(0, np.uint64))
+        self._deleted_at = GrowingArray(np.empty(0, np.uint64))
+        self._partitions = GrowingArray(np.empty(0, np.int64))
+        self._squares: dict[int, GrowingArray] = {}
         self._staged_squares: dict[int, tuple[npt.NDArray[Any], npt.NDArray[np.float32]]] = {}
         self._searchable: dict[int, Vectors | ScoredVectors] = {}
         self._keys = KeyRuns()
@@ -229,7 +133,7 @@ class GrowingSegment:
 
     def _add_column(self, field: FieldSchema, column: Column, rows_before: int) -> None:
         if field.field_id not in self._columns:
-            self._columns[field.field_id] = _GrowingColumn(column)
+            self._columns[field.field_id] = GrowingColumn(column)
             self._fields[field.field_id] = field
         self._columns[field.field_id].extend(column, rows_before)
         if field.data_type in DENSE_TYPES:
@@ -240,18 +144,25 @@ class GrowingSegment:
         values = np.asarray(column.values)
         staged = self._staged_squares.pop(field.field_id, None)
         squares = staged[1] if staged is not None and staged[0] is values else squared_norms(as_float32(values))
-        self._squares.setdefault(field.field_id, _Array(squares)).extend(squares)
+        if field.field_id not in self._squares:
+            self._squares[field.field_id] = GrowingArray(squares)
+        self._squares[field.field_id].extend(squares)
 
     def apply_deletes(self, deletes: Deletes) -> None:
         """Hide rows added before these deletes."""
         count = self.row_count
-        self.deleted_count += hide(
-            deletes,
-            self._keys.find(deletes.keys.values),
-            self._timestamps.view(count),
-            self._deleted_at.view(count),
-            self._partitions.view(count),
-        )
+        probes, rows = self._keys.find(deletes.keys.values)
+        if len(rows):
+            # Deletes arrive in timestamp order, so a hidden row is not affected again, and is counted once.
+            deleted_at = self._deleted_at.view(count)
+            alive = deleted_at[rows] == np.uint64(TIMESTAMP_MAX)
+            found = (probes[alive], rows[alive])
+            self.deleted_count += hide(deletes, found, self.timestamps(count), deleted_at, self.partition_ids(count))
+
+    @property
+    def memory_bytes(self) -> int:
+        """Estimated memory of the rows, hidden ones included."""
+        return self.size_bytes + ROW_OVERHEAD_BYTES * self.row_count
 
     def column(self, field_id: int, row_count: int) -> Column:
         """Return the first `row_count` rows of a field."""

@@ -13,6 +13,7 @@ import pytest
 
 from elanus.app.server.roles import Roles
 from elanus.base.errors import TooLargeError
+from elanus.base.process.memory_budget import Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.index.scan import interim
 from elanus.index.scan.interim import InterimIndex
@@ -403,11 +404,11 @@ def test_what_is_divided_stays_in_the_order_of_its_clustering_key(composed: Any)
 def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
     async def scenario(runtime: Runtime) -> None:
         shares = [0.5]
-        memory = TaskMemory(runtime.clock, lambda: shares[0], 1000)
+        memory = TaskMemory(runtime.clock, MemoryBudget(1000, runtime.clock, lambda: int(1000 * shares[0])))
         with pytest.raises(TooLargeError):
-            async with memory.promised(801):
+            async with memory.reserve(Consumer.BUILDS, 801):
                 pass
-        async with memory.promised(300):
+        async with memory.reserve(Consumer.BUILDS, 300):
             began_s = runtime.clock.monotonic_s()
             second = asyncio.ensure_future(_hold(memory, 200))
             await runtime.clock.sleep(100)
@@ -416,6 +417,7 @@ def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
         await second
         assert runtime.clock.monotonic_s() - began_s < 102
         shares[0] = 0.7
+        await runtime.clock.sleep(1)  # until the budget measures again
         with pytest.raises(TooLargeError):
             await _hold(memory, 200)
         shares[0] = 0.8
@@ -424,13 +426,13 @@ def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
         assert not small.done(), "what is small waits as long as it takes"
         shares[0] = 0.7
         await small
-        await _hold(TaskMemory(runtime.clock, lambda: 5.0, 0), 1 << 60)
+        await _hold(TaskMemory(runtime.clock, MemoryBudget()), 1 << 60)
 
     virtual(scenario)
 
 
 async def _hold(memory: TaskMemory, size_bytes: int) -> None:
-    async with memory.promised(size_bytes):
+    async with memory.reserve(Consumer.BUILDS, size_bytes):
         pass
 
 

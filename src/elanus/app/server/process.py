@@ -16,11 +16,11 @@ from threadpoolctl import threadpool_limits
 from elanus.app.config.settings import Settings
 from elanus.app.server import certificate_expiry, log_format
 from elanus.app.server.metrics import ServerMetrics
-from elanus.base.errors import Action, ElanusError, InvariantError
+from elanus.base.errors import Action, ElanusError, InvariantError, if_possible
 from elanus.base.jit import Announcement
-from elanus.base.process.malloc_tuning import keep_heap_small
+from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.process.memory_budget import MemoryBudget
-from elanus.base.process.memory_usage import server_memory_bytes
+from elanus.base.process.memory_usage import HeapGrowth, server_memory_bytes
 from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TURN_S, take_turns
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
@@ -49,6 +49,7 @@ class Host:
         )
         memory = MemoryBudget(settings.memory.limit_bytes(), runtime.clock, server_memory_bytes)
         self.runtime: RealRuntime = replace(runtime, memory=memory)
+        self._heap = HeapGrowth()
         level = Level[settings.logging.level.upper()]
         self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
         self.metrics = ServerMetrics(lambda: self.fault())
@@ -78,7 +79,18 @@ class Host:
         """Told a few times a second how late the event loop came."""
         self.metrics.loop_delayed(late_s)
         LONG_WORK.look(self.metrics.read_count)
-        self.runtime.memory.relieve()
+        self._check_memory()
+
+    def _check_memory(self) -> None:
+        """React to memory pressure even while no request arrives, and return freed memory to the OS."""
+        runtime = self.runtime
+        runtime.memory.relieve()
+        if self._heap.is_trim_due(runtime.memory.unexplained_bytes, runtime.clock.monotonic_s()):
+            runtime.tasks.spawn(self._trim_heap(), name="trim heap")
+
+    async def _trim_heap(self) -> None:
+        with if_possible():
+            await self.runtime.compute.run_io(release_memory)
 
     # --- certificates -----------------------------------------------------------------------------------------------
     def certificate_ends(self, setting: str, at_ms: int) -> None:

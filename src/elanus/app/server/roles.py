@@ -16,7 +16,6 @@ from typing import Any, Protocol, TypeVar, cast
 from elanus.app.config.object_store_urls import StoreUrlError, open_place, parse_places
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.base.addresses import parse_origins
-from elanus.base.process.malloc_tuning import machine_memory_bytes
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.functions.contract import Services
@@ -141,16 +140,13 @@ class Roles:
             self.execution,
             context.settings.segment.loaded_bytes_max,
             interim_indexes=context.settings.index.interim_enabled,
-            process_bytes_max=machine_memory_bytes(),
+            process_bytes_max=context.runtime.memory.limit_bytes,
         )
 
     def data(self) -> DataNode:
         """A data node."""
         context = self.context
-        limit = machine_memory_bytes()
-        return self.data_kind(
-            context.runtime, context.objects, context.building_threads, context.memory_share, limit, self.services
-        )
+        return self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
 
     def proxy(
         self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = PATIENCE_S

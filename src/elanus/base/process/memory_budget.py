@@ -85,7 +85,8 @@ class MemoryBudget:
         self._clock = clock
         self._measure = measure
         self._measured_s = float("-inf")
-        self._unexplained_bytes = 0
+        self.unexplained_bytes = 0
+        """Memory that no consumer accounted for at the last measurement."""
         self._holders: dict[Consumer, list[_Holder]] = {consumer: [] for consumer in Consumer}
         self._reserved = dict.fromkeys(Consumer, 0)
         self._queue = asyncio.Lock()
@@ -117,9 +118,9 @@ class MemoryBudget:
         if self._measure is not None and (now_s := self._time.monotonic_s()) >= self._measured_s + MEASURE_INTERVAL_S:
             # Growth is attributed to the reservations as far as they go, so that it is not counted twice.
             untracked = self._measure() - tracked
-            self._unexplained_bytes = max(min(self._unexplained_bytes, untracked), untracked - reserved, 0)
+            self.unexplained_bytes = max(min(self.unexplained_bytes, untracked), untracked - reserved, 0)
             self._measured_s = now_s
-        return self._unexplained_bytes + tracked + reserved
+        return self.unexplained_bytes + tracked + reserved
 
     def used_share(self) -> float:
         """Return the memory in use as a share of the limit; 0 without a limit."""

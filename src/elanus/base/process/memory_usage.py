@@ -12,7 +12,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import ClassVar, Final
 
+from elanus.base.limits import MIB
+
 POOL_PROCESSES_MAX: Final = 256
+TRIM_BYTES_MIN: Final = 16 * MIB
+TRIM_INTERVAL_S: Final = 2.0
 
 
 class ProcessTable:
@@ -48,3 +52,20 @@ def server_memory_bytes() -> int:
     """Return the anonymous memory of this process and of the others in its pool."""
     others = set() if ProcessTable.joined is None else ProcessTable.joined.pids()
     return sum(map(anonymous_bytes, others | {os.getpid()}))
+
+
+class HeapGrowth:
+    """Decides when to return free heap pages to the OS: when the memory that no consumer accounts for has grown since
+    the last time. That covers whatever was freed, without a call from each place that frees."""
+
+    def __init__(self) -> None:
+        self._lowest_bytes = 0
+        self._trimmed_s = float("-inf")
+
+    def is_trim_due(self, unexplained_bytes: int, now_s: float) -> bool:
+        """Return whether to trim now. If so, assume that the caller does."""
+        self._lowest_bytes = min(self._lowest_bytes, unexplained_bytes)
+        if unexplained_bytes < self._lowest_bytes + TRIM_BYTES_MIN or now_s < self._trimmed_s + TRIM_INTERVAL_S:
+            return False
+        self._lowest_bytes, self._trimmed_s = unexplained_bytes, now_s
+        return True

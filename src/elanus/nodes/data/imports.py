@@ -18,6 +18,7 @@ import numpy as np
 from elanus.base.errors import Action, CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.process.malloc_tuning import release_memory
+from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.futures import gather_all
 from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
@@ -63,15 +64,13 @@ class Importer:
         objects: ObjectStore,
         services: Services,
         memory: TaskMemory,
-        memory_bytes_max: int,
         threads: int,
     ) -> None:
-        """`memory_bytes_max` is the process's memory limit, or 0 if unknown."""
         self._runtime = runtime
         self._objects = objects
         self._services = services
         self._memory = memory
-        self._buffer_bytes = min(BUFFER_BYTES_MAX, memory_bytes_max // MEMORY_PARTS or BUFFER_BYTES_MAX)
+        self._buffer_bytes = min(BUFFER_BYTES_MAX, runtime.memory.limit_bytes // MEMORY_PARTS or BUFFER_BYTES_MAX)
         # Together the readers use no more memory than the row buffer.
         self._readers = max(1, min(threads, READERS_MAX, self._buffer_bytes // PIECES_BYTES))
 
@@ -96,7 +95,7 @@ class Importer:
     async def take_in(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
         """Import the task's files and return their segments. Raises ImportFailedError for an invalid row."""
         buffer_bytes = min(task.segment_bytes_max, self._buffer_bytes)
-        async with self._memory.promised(int(COPIES * buffer_bytes) + self._readers * PIECES_BYTES):
+        async with self._memory.reserve(Consumer.IMPORTS, int(COPIES * buffer_bytes) + self._readers * PIECES_BYTES):
             files = await self._mapped(task.files)
             found = await _Intake(self._runtime, self._objects, self._services, task).run(
                 files, buffer_bytes, self._readers

@@ -1,50 +1,51 @@
-"""Memory admission for data node tasks: a task that does not fit waits, so that it cannot cause an OOM kill."""
+"""Admits a data node's tasks to the memory budget. A task that does not fit now is deferred."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
 from elanus.base.errors import TooLargeError
 from elanus.base.limits import MIB
+from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer, MemoryBudget
 from elanus.base.runtime.interfaces import Clock
 
-SHARE_MAX: Final = 0.8
-"""Share of the process's memory limit up to which tasks are admitted; the rest is for searches and writes."""
-LOOK_S: Final = 1.0
-PATIENCE_S: Final = 60.0
-"""How long a large task waits for other memory use, such as growing rows, to shrink."""
+POLL_S: Final = 1.0
+WAIT_S_MAX: Final = 60.0
+"""How long a large task waits for memory that no other task holds, such as growing rows, to be freed."""
 LARGE_SHARE: Final = 1 / 16
-"""Tasks below this share of the limit are never rejected, so that splitting does not continue indefinitely."""
+"""A task below this share of the budget is never refused, so that work is not split into ever smaller parts."""
 
 
 class TaskMemory:
-    """Reserves memory for tasks."""
+    """Reserves memory for index builds, compactions and imports."""
 
-    def __init__(self, clock: Clock, share: Callable[[], float], bytes_max: int) -> None:
-        """`share` returns the fraction of `bytes_max` in use. If `bytes_max` is 0 (unknown), tasks never wait."""
+    def __init__(self, clock: Clock, budget: MemoryBudget) -> None:
         self._clock = clock
-        self._share = share
-        self._bytes_max = bytes_max
-        self._promised = 0
+        self._budget = budget
+        self._running = 0
 
     @asynccontextmanager
-    async def promised(self, size_bytes: int) -> AsyncIterator[None]:
-        """Wait for `size_bytes` of free memory and reserve it. Raises TooLargeError if a large task does not fit."""
-        waited_s = 0.0
-        is_large = size_bytes > LARGE_SHARE * self._bytes_max
-        while self._bytes_max and size_bytes + self._promised > self._free():
-            is_late = waited_s >= PATIENCE_S and not self._promised
-            if size_bytes > SHARE_MAX * self._bytes_max or (is_large and is_late):
-                raise TooLargeError(f"a task takes {size_bytes // MIB} MB of memory; {self._free() // MIB} MB are free")
-            await self._clock.sleep(LOOK_S)
-            waited_s += LOOK_S
-        self._promised += size_bytes
+    async def reserve(self, consumer: Consumer, size_bytes: int) -> AsyncIterator[None]:
+        """Wait until a task fits, and hold its memory during the block. Raises TooLargeError if a large task cannot
+        expect to fit; the coordinator then splits it."""
+        budget, waited_s = self._budget, 0.0
+        usable_bytes = BACKGROUND_SHARE * budget.limit_bytes
+        if 0 < usable_bytes < size_bytes:
+            raise self._refusal(size_bytes)
+        while not budget.make_room(size_bytes, BACKGROUND_SHARE):
+            if size_bytes > LARGE_SHARE * budget.limit_bytes and waited_s >= WAIT_S_MAX and not self._running:
+                raise self._refusal(size_bytes)
+            await self._clock.sleep(POLL_S)
+            waited_s += POLL_S
+        self._running += 1
         try:
-            yield
+            with budget.charge(consumer, size_bytes):
+                yield
         finally:
-            self._promised -= size_bytes
+            self._running -= 1
 
-    def _free(self) -> int:
-        return int((SHARE_MAX - self._share()) * self._bytes_max)
+    def _refusal(self, size_bytes: int) -> TooLargeError:
+        free_bytes = int(BACKGROUND_SHARE * self._budget.limit_bytes) - self._budget.used_bytes()
+        return TooLargeError(f"a task takes {size_bytes // MIB} MB of memory; {free_bytes // MIB} MB are free")

@@ -9,7 +9,7 @@ background pool, and only when they fit in memory (`memory.py`).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from elanus.base.errors import check
 from elanus.base.process.malloc_tuning import release_memory
+from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
@@ -56,21 +57,16 @@ class DataNode:
         runtime: Runtime,
         objects: ObjectStore,
         threads: int,
-        memory_share: Callable[[], float] = float,
-        memory_bytes_max: int = 0,
         services: Services | None = None,
     ) -> None:
-        """`memory_share` returns the fraction of `memory_bytes_max` (0: no limit) in use.
-
-        `services` runs the schema's functions on imported and merged rows.
-        """
+        """`services` runs the schema's functions on imported and merged rows."""
         self._runtime = runtime
         self._services = services or Services(runtime)
         self._objects = objects
         self._threads = threads
         self._long, self._short = asyncio.Semaphore(1), asyncio.Semaphore(1)
-        self._memory = TaskMemory(runtime.clock, memory_share, memory_bytes_max)
-        self._importer = Importer(runtime, objects, self._services, self._memory, memory_bytes_max, threads)
+        self._memory = TaskMemory(runtime.clock, runtime.memory)
+        self._importer = Importer(runtime, objects, self._services, self._memory, threads)
 
     def _slot(self, estimated_s: float) -> asyncio.Semaphore:
         return self._short if is_short(estimated_s) else self._long
@@ -82,7 +78,7 @@ class DataNode:
         resolved = resolve(task.definition.params, field)
         in_place = field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
         wanted = build_bytes(task.entry, field, in_place=in_place)
-        async with self._slot(build_s(task.entry, field)), self._memory.promised(wanted):
+        async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, wanted):
             has_nulls = False
             if field.data_type.is_vector:
                 parts, has_nulls = await self._vector_parts(task, field, resolved, in_place=in_place)
@@ -162,7 +158,7 @@ class DataNode:
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         inputs = [entry for entry in task.manifest.segments if entry.segment_id in task.inputs]
         wanted = merge_bytes(inputs, len(task.output_ids))
-        async with self._slot(merge_s(inputs)), self._memory.promised(wanted):
+        async with self._slot(merge_s(inputs)), self._memory.reserve(Consumer.BUILDS, wanted):
             parts = [await self._open_input(task, segment_id) for segment_id in task.inputs]
             through = min(part.deletes_through for part in parts)
             merged = await self._runtime.compute.run_background(

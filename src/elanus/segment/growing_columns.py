@@ -1,0 +1,163 @@
+"""Append-only column buffers of growing segments.
+
+A buffer is never overwritten below its row count, so a view taken at n rows stays valid while rows are appended.
+Appending costs time in proportion to the new rows and a view costs constant time, for NumPy and Arrow columns alike.
+Values are copied, so a buffer never pins the request or the WAL file that they came from.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, Generic, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from elanus.base.errors import check
+from elanus.base.limits import MIB
+from elanus.model.columns import Column
+
+V = TypeVar("V")
+
+RESERVED_FROM_BYTES: Final = MIB
+RESERVED_BYTES: Final = 160 * MIB
+"""An array that outgrows `RESERVED_FROM_BYTES` gets this much address space, enough for a segment of the default size.
+The OS commits pages only when they are written, whereas repeated doubling would copy every row again and block the
+event loop for tens of milliseconds."""
+
+
+class _Buffer(Generic[V]):
+    """Values that grow at the end."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._staged: tuple[V, int] | None = None
+
+    def write(self, start: int, values: V) -> int:
+        """Store `values` from row `start` on, replacing what is there, and return the row after them."""
+        raise NotImplementedError
+
+    def view(self, count: int) -> V:
+        """Return the first `count` rows without copying them."""
+        raise NotImplementedError
+
+    def stage(self, values: V) -> None:
+        """Copy the values behind the last row, where no reader looks yet, so that `extend` with the same object only
+        raises the row count. May run on any thread."""
+        self._staged = (values, self.write(self._count, values))
+
+    def extend(self, values: V) -> None:
+        """Append the values."""
+        staged, self._staged = self._staged, None
+        self._count = staged[1] if staged is not None and staged[0] is values else self.write(self._count, values)
+
+
+class GrowingArray(_Buffer[npt.NDArray[Any]]):
+    """A NumPy array that grows at the end."""
+
+    def __init__(self, like: npt.NDArray[Any]) -> None:
+        super().__init__()
+        self._data = np.empty((0, *like.shape[1:]), like.dtype)
+
+    def write(self, start: int, values: npt.NDArray[Any]) -> int:
+        data, end = self._data, start + len(values)
+        if end > len(data):
+            reserved = RESERVED_BYTES * len(data) // data.nbytes if data.nbytes >= RESERVED_FROM_BYTES else 0
+            grown = np.empty((max(end, 2 * len(data), reserved), *data.shape[1:]), data.dtype)
+            grown[:start] = data[:start]
+            data = self._data = grown
+        data[start:end] = values
+        return end
+
+    def view(self, count: int) -> npt.NDArray[Any]:
+        return self._data[:count]
+
+
+class GrowingArrowArray(_Buffer[pa.Array]):
+    """An Arrow array that grows at the end: large strings, binaries or lists, numbers or booleans."""
+
+    def __init__(self, kind: pa.DataType) -> None:
+        super().__init__()
+        self._type = kind
+        self._valid: GrowingArray | None = None
+        self._offsets: GrowingArray | None = None
+        self._elements = GrowingArrowArray(kind.value_type) if pa.types.is_large_list(kind) else None
+        if self._elements is not None or kind in (pa.large_string(), pa.large_binary()):
+            self._offsets = GrowingArray(np.empty(0, np.int64))
+            self._offsets.write(0, np.zeros(1, np.int64))
+            self._data = GrowingArray(np.empty(0, np.uint8))
+        else:
+            check(pa.types.is_primitive(kind), f"a growing segment cannot hold values of type {kind}")
+            self._data = GrowingArray(pa.array([], kind).to_numpy(zero_copy_only=False))
+
+    def write(self, start: int, values: pa.Array) -> int:
+        count = len(values)
+        if not count:
+            return start
+        if values.type != self._type:
+            values = values.cast(self._type)
+        self._write_validity(start, values)
+        if self._offsets is None:
+            filled = values.fill_null(pa.scalar(0).cast(self._type)) if values.null_count else values
+            return self._data.write(start, filled.to_numpy(zero_copy_only=False))
+        buffers = values.buffers()
+        offsets = np.frombuffer(buffers[1], np.int64, count + 1, 8 * values.offset)
+        first, last, end = int(offsets[0]), int(offsets[-1]), int(self._offsets.view(start + 1)[start])
+        if self._elements is not None:
+            self._elements.write(end, values.values[first:last])
+        elif last > first:
+            self._data.write(end, np.frombuffer(buffers[2], np.uint8, last - first, first))
+        self._offsets.write(start + 1, offsets[1:] + (end - first))
+        return start + count
+
+    def _write_validity(self, start: int, values: pa.Array) -> None:
+        """Track nulls from the first one on; only the elements of lists have any."""
+        if values.null_count and self._valid is None:
+            valid = GrowingArray(np.empty(0, np.bool_))
+            valid.write(0, np.ones(start, np.bool_))
+            self._valid = valid
+        if self._valid is not None:
+            self._valid.write(start, values.is_valid().to_numpy(zero_copy_only=False))
+
+    def view(self, count: int) -> pa.Array:
+        validity = None if self._valid is None else _bitmap(self._valid.view(count))
+        if self._offsets is None:
+            data = self._data.view(count)
+            buffer = _bitmap(data) if data.dtype == np.bool_ else pa.py_buffer(data)
+            return pa.Array.from_buffers(self._type, count, [validity, buffer])
+        offsets = self._offsets.view(count + 1)
+        buffers, end = [validity, pa.py_buffer(offsets)], int(offsets[-1])
+        if self._elements is not None:
+            return pa.Array.from_buffers(self._type, count, buffers, children=[self._elements.view(end)])
+        return pa.Array.from_buffers(self._type, count, [*buffers, pa.py_buffer(self._data.view(end))])
+
+
+def _bitmap(flags: npt.NDArray[np.bool_]) -> pa.Buffer:
+    return pa.py_buffer(np.packbits(flags, bitorder="little"))
+
+
+class GrowingColumn:
+    """The values of one field and, from the first null on, their validity."""
+
+    def __init__(self, like: Column) -> None:
+        self._values: _Buffer[Any] = (
+            GrowingArray(like.values) if isinstance(like.values, np.ndarray) else GrowingArrowArray(like.values.type)
+        )
+        self._valid: GrowingArray | None = None
+
+    def stage(self, column: Column) -> None:
+        """Copy the values ahead of `extend`. May run on any thread."""
+        self._values.stage(column.values)
+
+    def extend(self, column: Column, rows_before: int) -> None:
+        """Append the column to the `rows_before` rows that are here."""
+        self._values.extend(column.values)
+        if column.valid is not None and self._valid is None:
+            self._valid = GrowingArray(column.valid)
+            self._valid.extend(np.ones(rows_before, np.bool_))
+        if self._valid is not None:
+            self._valid.extend(np.ones(len(column), np.bool_) if column.valid is None else column.valid)
+
+    def view(self, count: int) -> Column:
+        """Return the first `count` rows."""
+        return Column(self._values.view(count), None if self._valid is None else self._valid.view(count))

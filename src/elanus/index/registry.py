@@ -49,6 +49,7 @@ from elanus.index.parameters import NumberParameter
 from elanus.index.scalar_types import SCALAR_TYPES
 from elanus.index.scalars.contract import ScalarIndex
 from elanus.index.scan.flat import Flat
+from elanus.index.scan_only import SCAN_ONLY, ScanOnlyIndex, build_scan_only, overflows
 from elanus.index.vector_array_index import ListIndex, build_lists, is_of_lists
 from elanus.model.columns import Column
 from elanus.model.errors import RequestError
@@ -194,6 +195,8 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, given: Bools | No
             if resolved.metric in MULTI_METRICS:
                 return build_lists(kind, resolved, vectors, threads)
             vectors, given = vectors.flat, vectors.given
+        if not kind.answers_alone and overflows(resolved, vectors):
+            return build_scan_only(resolved, *vectors.shape)
         if given is None or kind.answers_alone:
             return kind.build(resolved, vectors, threads)
         return build_given(kind, resolved, vectors, given, threads)
@@ -266,6 +269,8 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
             return kind.load_with(inner, file, in_memory)
         return kind.load(copied(inner) if in_memory else inner)
 
+    if SCAN_ONLY in trailer.params:
+        return ScanOnlyIndex(trailer, len(data))
     if is_of_lists(trailer):
         return ListIndex(data, open_one)
     return GivenIndex(data, open_one) if is_of_given(trailer) else open_one(data)

@@ -26,8 +26,8 @@ def first_too_deep(values: pa.Array, depth_max: int, brackets: tuple[str, ...], 
         return -1
     opened = sum(np.asarray(pc.count_substring(values, pair[0]).fill_null(0)) for pair in brackets)
     step_of = np.zeros(256, np.int8)
-    for opening, closing in brackets:
-        step_of[[ord(opening), ord(closing)]] = 1, -1
+    for pair in brackets:
+        step_of[list(pair.encode())] = 1, -1
     for row in np.flatnonzero(opened > depth_max).tolist():
         text = np.frombuffer(values[row].as_buffer(), np.uint8)
         steps = step_of[text[~in_strings(text)] if has_strings else text]

@@ -153,7 +153,8 @@ class Roles:
     ) -> Proxy:
         """A proxy that repeats for so long what waits for a shard."""
         limits = self.context.settings.quotas.limits()
-        return Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)
+        # The calls that look abstract are bound to services by the constructor.
+        return Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)  # type: ignore[abstract]
 
     def spills(self) -> Spills:
         """How large results reach other processes."""

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Sequence
 
 from elanus.base.errors import check
-from elanus.nodes.protocols.codec import methods
 
 
 def bind_calls(role: object, protocol: type, services: Sequence[object]) -> None:
     """Give `role` each call of `protocol`, bound to the service whose class defines it.
 
     Raises InvariantError unless exactly one service defines each call."""
-    for name in methods(protocol):
+    for name, _ in inspect.getmembers(protocol, inspect.iscoroutinefunction):
         defining = [service for service in services if hasattr(type(service), name)]
         check(len(defining) == 1, f"{len(defining)} services define {protocol.__name__}.{name}")
         setattr(role, name, getattr(defining[0], name))

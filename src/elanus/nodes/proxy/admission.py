@@ -86,7 +86,7 @@ class CallAdmission:
         description = entry.view.description
         return not description.full_partition_ids and LIMITING.isdisjoint(description.properties)
 
-    def restrictions(self) -> Iterator[Restriction]:
+    def denied_calls(self) -> Iterator[Restriction]:
         """Yield the restrictions that the settings impose."""
         return (Restriction(_STATES[what], str(DeniedError())) for what in self._limits.denied)
 

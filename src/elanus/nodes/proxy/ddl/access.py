@@ -23,14 +23,12 @@ V = TypeVar("V")
 
 
 class AccessCalls:
-    """The proxy's handlers for users, roles and grants.
+    """Manages users, roles and grants. Passwords are hashed one at a time, so that a login waits for one at most."""
 
-    `_passwords` serializes hashing and verification here, so that a login waits for at most one password change.
-    """
-
-    _runtime: Runtime
-    _coordinator: Coordinator
-    _passwords: asyncio.Lock
+    def __init__(self, runtime: Runtime, coordinator: Coordinator) -> None:
+        self._runtime = runtime
+        self._coordinator = coordinator
+        self._passwords = asyncio.Lock()
 
     async def policy(self) -> Policy:
         return await self._coordinator.policy()

@@ -27,9 +27,10 @@ IDLE_OPTIONS: Final = {
 
 
 class ImportCalls:
-    """Validates import requests and forwards them to the coordinator."""
+    """Validates bulk imports and reports their jobs."""
 
-    _coordinator: Coordinator
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
 
     async def begin_import(self, request: ImportRequest) -> int:
         check_collection(request)

@@ -10,12 +10,14 @@ from elanus.index.errors import IndexParameterError, IndexTypeNotServedError
 from elanus.index.registry import validate_definition
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.index import NESTED, path_in
-from elanus.model.requests import CreateIndexRequest
+from elanus.model.requests import CreateIndexRequest, IndexReply, IndexRequest
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
+from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.ddl.isolation import check_isolated_index
-from elanus.nodes.proxy.ddl.names import check_index_name
+from elanus.nodes.proxy.ddl.names import check_collection, check_index_name, check_known_name, located
 from elanus.rows.schema import checked_added_field
 
 
@@ -71,3 +73,24 @@ def _default_name(entry: CollectionEntry, field: FieldSchema, path: tuple[str, .
     known = (index.name for index in entry.view.indexes if index.field_id == field.field_id and index.path == path)
     base = (field.name,) if field.is_dynamic else ()
     return next(known, "/".join(step.strip("[]") for step in (*base, *path)))
+
+
+class IndexDdl:
+    """Creates, describes and drops indexes."""
+
+    def __init__(self, coordinator: Coordinator, cache: CollectionCache) -> None:
+        self._coordinator = coordinator
+        self._cache = cache
+
+    async def create_index(self, request: CreateIndexRequest) -> None:
+        check_known_name(request)
+        entry = await self._cache.get(request)
+        await self._coordinator.create_index(located(checked_index(entry, request)))
+
+    async def describe_index(self, request: IndexRequest) -> tuple[IndexReply, ...]:
+        check_collection(request)
+        return await self._coordinator.describe_index(located(request))
+
+    async def drop_index(self, request: IndexRequest) -> None:
+        check_collection(request)
+        await self._coordinator.drop_index(located(request))

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, TypeVar
+
+import msgspec
 
 from elanus.base.limits import NAME_LENGTH_MAX
-from elanus.model.errors import BadParameterError, DatabaseNameError, RequestError
-from elanus.model.requests import CollectionRequest
+from elanus.model.errors import BadParameterError, CollectionNotFoundError, DatabaseNameError, RequestError
+from elanus.model.requests import CollectionRequest, Request
+from elanus.model.schema import DEFAULT_DATABASE
 from elanus.rows.names import FIRST_CHARACTER, name_fault
+
+R = TypeVar("R", bound=Request)
 
 _INDEX: Final = re.compile(r"[A-Za-z0-9_\[\]]+\Z")
 _PARTITION: Final = re.compile(r"[A-Za-z0-9_\-]+\Z")
@@ -82,3 +87,14 @@ def check_database_name(name: str) -> None:
     fault = name_fault("database", name) if name else "database name couldn't be empty"
     if fault:
         raise DatabaseNameError(name, prefix=fault)
+
+
+def check_known_name(request: CollectionRequest) -> None:
+    """Raise CollectionNotFoundError for an invalid name, as Milvus does in place of a parameter error in some calls."""
+    if (request.collection or not request.collection_id) and (fault := collection_name_fault(request.collection)):
+        raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection, prefix=fault)
+
+
+def located(request: R) -> R:
+    """Return the request with the default database filled in."""
+    return request if request.database else msgspec.structs.replace(request, database=DEFAULT_DATABASE)

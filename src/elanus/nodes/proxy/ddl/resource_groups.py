@@ -19,9 +19,10 @@ from elanus.rows.names import name_fault
 
 
 class ResourceGroupCalls:
-    """Validates resource group and replica requests and forwards them to the coordinator."""
+    """Manages resource groups and replicas."""
 
-    _coordinator: Coordinator
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
 
     async def create_resource_group(self, request: CreateResourceGroupRequest) -> None:
         fault = name_fault("resource group", request.name) if request.name else "resource group name couldn't be empty"

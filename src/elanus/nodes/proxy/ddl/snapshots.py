@@ -28,9 +28,10 @@ PIN_S_MAX: Final = 30 * 86_400
 
 
 class SnapshotCalls:
-    """Validates snapshot requests and forwards them to the coordinator."""
+    """Validates calls on snapshots, their exports and their restores."""
 
-    _coordinator: Coordinator
+    def __init__(self, coordinator: Coordinator) -> None:
+        self._coordinator = coordinator
 
     async def create_snapshot(self, request: CreateSnapshotRequest) -> None:
         _check(request)

@@ -24,6 +24,7 @@ from elanus.model.errors import BadParameterError
 from elanus.model.requests import InsertRequest, MutationReply
 from elanus.nodes.protocols.contracts import ShardWrite
 from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.ddl.names import check_collection
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import Routes
 from elanus.nodes.proxy.writes.ids import IdSource
@@ -52,6 +53,7 @@ class Upserter:
 
     async def upsert(self, request: InsertRequest) -> MutationReply:
         """Replace rows by primary key; what was not there is inserted."""
+        check_collection(request)
         return await self._routes.with_entry(request, lambda entry: self._upsert(entry, request), repeats=False)
 
     async def _upsert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:

@@ -15,13 +15,19 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_weighed
 from elanus.expr.binding.bound_tree import is_exact
 from elanus.model.columns import Batch, Column, concatenate
-from elanus.model.errors import BadParameterError, PartitionNotFoundError, RequestError, SchemaMismatchError
+from elanus.model.errors import (
+    BadParameterError,
+    PartitionNotFoundError,
+    RequestError,
+    SchemaMismatchError,
+    UnsupportedError,
+)
 from elanus.model.reads import Found, ShardRead
 from elanus.model.requests import Consistency, DeleteRequest, InsertRequest, MutationReply
 from elanus.model.schema import DEFAULT_PARTITION
 from elanus.nodes.protocols.contracts import ShardPlace, ShardWrite, WriteReply
 from elanus.nodes.proxy.collection_info import PARTITION_NAMED_TEXT, CollectionEntry
-from elanus.nodes.proxy.ddl.names import check_partition_name
+from elanus.nodes.proxy.ddl.names import check_collection, check_partition_name
 from elanus.nodes.proxy.reads.consistency import freshness
 from elanus.nodes.proxy.reads.filters import is_always_true, listed_keys, weighed_filter
 from elanus.nodes.proxy.reads.reader import Reader
@@ -46,6 +52,9 @@ class Writer:
 
     async def insert(self, request: InsertRequest) -> MutationReply:
         """Rows without a look at what is there: equal keys give two rows."""
+        check_collection(request)
+        if request.is_partial:
+            raise UnsupportedError("a partial update by insert")
         return await self._routes.with_entry(request, lambda entry: self._insert(entry, request), repeats=False)
 
     async def _insert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
@@ -63,6 +72,7 @@ class Writer:
 
     async def delete(self, request: DeleteRequest) -> MutationReply:
         """Rows by primary key, or by any filter: the keys are then read first."""
+        check_collection(request)
         return await self._routes.with_entry(request, lambda entry: self._delete(entry, request), repeats=False)
 
     async def _delete(self, entry: CollectionEntry, request: DeleteRequest) -> MutationReply:

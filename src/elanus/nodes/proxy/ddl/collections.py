@@ -1,0 +1,144 @@
+"""Validates DDL on collections and their schemas, and passes it to the coordinator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from elanus.functions.changes import with_changed_function
+from elanus.functions.contract import Services
+from elanus.functions.schema_changes import changed_schema
+from elanus.functions.schema_functions import SchemaFunctions
+from elanus.model.errors import (
+    BadParameterError,
+    CollectionNotFoundError,
+    DeniedError,
+)
+from elanus.model.requests import (
+    AddFieldRequest,
+    AlterPropertiesRequest,
+    ChangeFunctionRequest,
+    CollectionReply,
+    CollectionRequest,
+    CreateCollectionRequest,
+    FlushRequest,
+    ListCollectionsRequest,
+    RenameCollectionRequest,
+)
+from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.schema_changes import AddFunctionField, ChangeSchemaRequest
+from elanus.nodes.protocols.contracts import Coordinator, denials
+from elanus.nodes.proxy.admission import is_denied
+from elanus.nodes.proxy.cache import CollectionCache
+from elanus.nodes.proxy.ddl.creation import checked_creation
+from elanus.nodes.proxy.ddl.indexes import checked_change
+from elanus.nodes.proxy.ddl.isolation import check_isolation_change
+from elanus.nodes.proxy.ddl.names import (
+    check_collection,
+    check_collection_name,
+    check_known_name,
+    located,
+)
+from elanus.nodes.proxy.ddl.properties import (
+    check_alteration,
+    check_change,
+    check_field_alteration,
+)
+from elanus.nodes.proxy.writes.flush import Flushes
+from elanus.quotas.rates import Quota
+from elanus.rows.schema import checked_added_field
+from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, with_shown_defaults
+
+
+class CollectionDdl:
+    """Creates, describes, alters and drops collections."""
+
+    def __init__(self, coordinator: Coordinator, cache: CollectionCache, services: Services, flusher: Flushes) -> None:
+        self._coordinator = coordinator
+        self._cache = cache
+        self._services = services
+        self._flusher = flusher
+
+    async def create_collection(self, request: CreateCollectionRequest) -> None:
+        properties = await self._properties_of(request.database or DEFAULT_DATABASE)
+        if is_denied(Quota.COLLECTION, denials(properties)):
+            raise DeniedError
+        zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
+        checked = checked_creation(request, zone)
+        await SchemaFunctions(checked.schema, self._services).try_out()
+        await self._coordinator.create_collection(located(checked))
+
+    async def _properties_of(self, database: str) -> Mapping[str, str]:
+        """Return a database's properties; empty if it does not exist."""
+        for known in await self._coordinator.list_databases():
+            if known.name == database:
+                return known.properties
+        return {}
+
+    async def drop_collection(self, request: CollectionRequest) -> None:
+        check_collection(request)
+        try:
+            await self._coordinator.drop_collection(located(request))
+        except CollectionNotFoundError:
+            return  # As in Milvus, dropping a missing collection succeeds.
+
+    async def describe_collection(self, request: CollectionRequest) -> CollectionReply:
+        check_collection(request)
+        entry = await self._cache.fetch(request)
+        schema = with_shown_defaults(entry.schema, entry.timezone)
+        return msgspec.structs.replace(entry.view.description, schema=schema)
+
+    async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]:
+        return await self._coordinator.list_collections(located(request))
+
+    async def rename_collection(self, request: RenameCollectionRequest) -> None:
+        check_known_name(request)
+        check_collection_name(request.new_name)
+        database = request.database or DEFAULT_DATABASE
+        if request.new_name == request.collection and (request.new_database or database) == database:
+            raise BadParameterError("collection name or database name should be different")
+        await self._coordinator.rename_collection(located(request))
+
+    async def alter_collection(self, request: AlterPropertiesRequest) -> None:
+        check_known_name(request)
+        check_alteration(request)
+        entry = await self._cache.get(request)
+        if request.field:
+            check_field_alteration(request, entry)
+        check_change(request, entry)
+        if not request.field and not request.index_name:
+            check_isolation_change(entry, request.properties, request.delete_keys)
+        await self._coordinator.alter_collection(located(request))
+
+    async def add_field(self, request: AddFieldRequest) -> None:
+        check_collection(request)
+        entry = await self._cache.get(request)
+        field = checked_added_field(entry.schema, request.field, entry.timezone)
+        await self._coordinator.add_field(located(msgspec.structs.replace(request, field=field)))
+
+    async def change_function(self, request: ChangeFunctionRequest) -> None:
+        check_collection(request)
+        entry = await self._cache.fetch(request)
+        changed = with_changed_function(entry.schema, request, entry.indexes.keys())
+        if request.function is not None:
+            await SchemaFunctions(changed, self._services).try_out()
+        await self._coordinator.change_function(located(request))
+        # Compaction backfills the outputs, but only in sealed segments.
+        await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
+
+    async def change_schema(self, request: ChangeSchemaRequest) -> None:
+        check_collection(request)
+        entry = await self._cache.fetch(request)
+        checked = checked_change(entry, request)
+        schema = changed_schema(entry.schema, checked.change, entry.view.description.properties)
+        comes = isinstance(checked.change, AddFunctionField)
+        if comes:
+            await SchemaFunctions(schema, self._services).try_out()
+        await self._coordinator.change_schema(located(checked))
+        if comes:  # Compaction backfills the outputs, but only in sealed segments.
+            await self._flusher.flush(FlushRequest(database=request.database, collections=(entry.name,)))
+
+    async def truncate_collection(self, request: CollectionRequest) -> None:
+        check_collection(request)
+        await self._coordinator.truncate_collection(located(request))

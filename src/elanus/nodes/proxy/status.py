@@ -1,0 +1,34 @@
+"""Reports the state of the server to clients."""
+
+from __future__ import annotations
+
+from elanus.base.errors import ElanusError
+from elanus.nodes.protocols.contracts import Coordinator, Restriction
+from elanus.nodes.proxy.admission import CallAdmission
+from elanus.nodes.proxy.shard_router import Routes
+from elanus.quotas.errors import DiskQuotaError
+
+
+class ServerStatus:
+    """The server's time, its health, and the calls that it currently refuses."""
+
+    def __init__(self, coordinator: Coordinator, routes: Routes, admission: CallAdmission) -> None:
+        self._coordinator = coordinator
+        self._routes = routes
+        self._admission = admission
+
+    async def allocate_timestamp(self) -> int:
+        return (await self._coordinator.allocate_timestamps()).first
+
+    async def unhealthy_reasons(self) -> tuple[str, ...]:
+        try:
+            await self._coordinator.list_databases()
+        except ElanusError as error:
+            return (f"coordinator: {error.message}",)
+        return ()
+
+    async def restrictions(self) -> tuple[Restriction, ...]:
+        shortages = await self._routes.shortages()
+        if all(database.is_full for database in await self._coordinator.list_databases()):
+            shortages.append(str(DiskQuotaError()))
+        return (*self._admission.denied_calls(), *(Restriction("DenyToWrite", reason) for reason in shortages))

@@ -135,6 +135,16 @@ class NoHardLinksError(StorageError):
     """The file system does not support hard links. Nothing was done."""
 
 
+class QuarantinedError(ElanusError):
+    """The shard or collection is not served, because its state may be wrong. Nothing was done.
+
+    The message gives the cause and the way out.
+    """
+
+    code = 1001
+    action = Action.FIX_REQUEST
+
+
 class InUseError(ElanusError):
     """Another running process holds the directory or port; the message names it."""
 

@@ -21,7 +21,7 @@ Edits must therefore be pure, and refuse when what they were made from is gone: 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -41,7 +41,7 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import ConflictError, Stored, combine, fetch, replace
 from elanus.meta.records import ShardPointer, decode, encode, shard_key
 from elanus.meta.store import Compare, MetaStore, Transaction, unchanged
-from elanus.model.segment import Manifest
+from elanus.model.segment import FileRef, Manifest, SegmentEntry
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified, write_file
 from elanus.objects.paths import Right
@@ -318,6 +318,22 @@ class Manifests:
                 kind = FencedError if compare in guards else ConflictError
                 return kind(f"{compare.key} has changed")
         return None
+
+
+def without_index_files(files: Container[FileRef]) -> Edit:
+    """Return the edit that removes these index files from all segments, including those of running imports."""
+
+    def kept(entries: Sequence[SegmentEntry]) -> tuple[SegmentEntry, ...]:
+        return tuple(
+            msgspec.structs.replace(entry, indexes=tuple(one for one in entry.indexes if one.file not in files))
+            for entry in entries
+        )
+
+    def edit(manifest: Manifest) -> Manifest:
+        imports = tuple(msgspec.structs.replace(job, segments=kept(job.segments)) for job in manifest.imports)
+        return msgspec.structs.replace(manifest, segments=kept(manifest.segments), imports=imports)
+
+    return edit
 
 
 def _plan(edits: Sequence[ShardEdit], heads: Sequence[Head | None]) -> list[tuple[Head, Manifest]] | Refused:

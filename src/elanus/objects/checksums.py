@@ -65,6 +65,24 @@ async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> me
     return data
 
 
+async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_per_s: int = 0) -> None:
+    """Read the object in chunks, at most at `bytes_per_s` unless that is 0.
+
+    Raises CorruptedError if its size or checksum differs from `ref`, and ObjectNotFoundError if it is missing.
+    """
+    state = size_bytes = 0
+    while True:
+        chunk = await store.get_range(ref.key, size_bytes, READ_BYTES)
+        state = await runtime.compute.run_io(crc32, chunk, state)
+        size_bytes += len(chunk)
+        if bytes_per_s:
+            await runtime.clock.sleep(len(chunk) / bytes_per_s)
+        if len(chunk) < READ_BYTES:
+            break
+    _check_size(ref, size_bytes)
+    _check_checksum(ref, state)
+
+
 async def read_own(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
     """The object's bytes in memory that is the caller's alone, to be changed at will. CorruptedError;
     ObjectNotFoundError."""

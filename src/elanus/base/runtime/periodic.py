@@ -1,7 +1,8 @@
 """Background loops that repeat a step for the lifetime of their owner.
 
 A step runs when it is due or when the loop is woken, never concurrently with another. A transient failure is logged
-once until it clears, and the step is retried with exponential backoff. Any other error ends the loop like any other
+once until it clears, and the step is retried with exponential backoff. An unexpected exception is reported and
+retried in the same way. A typed error that retrying cannot clear, such as FencedError, ends the loop like any other
 task. Metrics record each loop's failure count and last success.
 """
 
@@ -12,8 +13,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.base.errors import PASSING, ElanusError
+from elanus.base.errors import PASSING, ElanusError, UnforeseenError
 from elanus.base.runtime.backoff import Backoff
+from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.telemetry.events import QUIET, Events
 from elanus.base.telemetry.metrics import METRICS
@@ -78,9 +80,10 @@ class Loop:
             while True:
                 await self._wait(pause_s)
                 try:
-                    await self._step()
+                    with contained(self._runtime.tasks, self.name):
+                        await self._step()
                 except ElanusError as error:
-                    if error.action not in PASSING:
+                    if error.action not in PASSING and not isinstance(error, UnforeseenError):
                         raise
                     _FAILURES.of(self.name).inc()
                     if error.message != trouble:

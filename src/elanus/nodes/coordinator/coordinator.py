@@ -10,6 +10,7 @@ from elanus.nodes.coordinator.api.base import DdlRunner
 from elanus.nodes.coordinator.api.collections import CollectionDdl
 from elanus.nodes.coordinator.api.compaction import Compaction
 from elanus.nodes.coordinator.api.databases import DatabaseDdl
+from elanus.nodes.coordinator.api.health import Health
 from elanus.nodes.coordinator.api.imports import BulkImport
 from elanus.nodes.coordinator.api.indexes import Indexing
 from elanus.nodes.coordinator.api.loads import QueryViews
@@ -45,6 +46,7 @@ class Coordinator:
             access,
             Timestamps(ddl),
             ChannelAssignment(ddl),
+            Health(ddl),
             views,
             ResourceGroups(ddl),
             Compaction(ddl),

@@ -14,11 +14,11 @@ from typing import Final
 
 from elanus.base.errors import (
     PASSING,
+    Action,
     ElanusError,
     FencedError,
     ReplyLostError,
     UnavailableError,
-    UnforeseenError,
 )
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.error_isolation import contained
@@ -41,12 +41,15 @@ from elanus.nodes.coordinator.election import Lead
 from elanus.nodes.coordinator.enforcement.disk_quotas import DiskQuotas
 from elanus.nodes.coordinator.jobs.garbage_collector import Collector
 from elanus.nodes.coordinator.jobs.imports import Imports
+from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.scheduler import Background, BackgroundLimits
+from elanus.nodes.coordinator.jobs.scrubber import Scrubber, ScrubLimits
 from elanus.nodes.coordinator.jobs.task_slots import Workers
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.coordinator.metadata.catalog_checkpoints import CatalogSnapshots
 from elanus.nodes.coordinator.metadata.ddl import ShardDdl
 from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
+from elanus.nodes.crash_journal import JobCrashedError
 from elanus.nodes.protocols.spill import collect_expired
 from elanus.quotas.storage import StorageQuotas
 
@@ -71,6 +74,7 @@ class LeaderLimits:
     pchannel_count: int
     adopts: bool = False
     storage: StorageQuotas = field(default_factory=dict)
+    scrub: ScrubLimits = field(default_factory=ScrubLimits)
 
 
 @dataclass(slots=True)
@@ -108,6 +112,8 @@ class Leader:
         self.ddl = ShardDdl(context, self.catalog, self.guard, self.channels, self.definitions, self.term)
         self.disk_quotas = DiskQuotas(context, self.catalog, self.placement, limits.storage, self.invalidate)
         self.keeping = Keeping(context, self.guard, self.collector, self.definitions, self.mark)
+        self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
+        self._scrub = limits.scrub
         self._wanted: dict[int, None] = {}
         self._placing: set[int] = set()
         self._unsettled: dict[int, _Unsettled] = {}
@@ -151,7 +157,8 @@ class Leader:
         self.snapshots.start()
         await self.ddl.finish_all()
         await self.catalog.refresh()
-        self.background.start()
+        self.background.start(self.quarantine)
+        Scrubber(self.context, self.catalog, self.placement, self.peers, self.quarantine, self.mark).start(self._scrub)
         await self.imports.start()
         self.disk_quotas.start()
         self.context.runtime.tasks.spawn(self._follow_pointers(), name="follow shard pointers")
@@ -274,13 +281,13 @@ class Leader:
             try:
                 with contained(self.tasks, f"placement of collection {collection_id}"):
                     settled = await self._step(stored_collection.record, None if load is None else load.record)
-            except UnforeseenError as error:
-                settled, trouble, pause_s = False, error.message, FAULT_S
+            except JobCrashedError as error:
+                self.quarantine.fail_load(collection_id, error.message)
             except ElanusError as error:
-                trouble = error.message
-                if error.action not in PASSING:
+                if error.action is Action.FENCED:
                     raise
-                settled = False
+                self.quarantine.suspect(collection_id, error)
+                settled, trouble, pause_s = False, error.message, 0.0 if error.action in PASSING else FAULT_S
         if collection_id not in self.catalog.collections:
             self._locks.pop(collection_id, None)
             self._shown.pop(collection_id, None)
@@ -288,12 +295,21 @@ class Leader:
 
     async def _step(self, collection: Collection, load: LoadRecord | None) -> bool:
         """Whether nothing is left to do."""
+        if reason := self.quarantine.reason(collection.collection_id):
+            await self.placement.quarantine(collection, reason)
+            await self._show_followers(collection)
+            return True
         settled = await self.placement.reconcile(collection, load)
         await self._show_followers(collection)
         settled &= await self._collect(collection)
         if collection.state is CollectionState.DROPPING:
             await self.catalog.refresh_collection(collection.collection_id)
         return settled
+
+    def trouble(self, collection_id: int) -> str:
+        """Return the error of the collection's last placement step; empty if it succeeded."""
+        known = self._unsettled.get(collection_id)
+        return "" if known is None else known.trouble
 
     def _note(self, collection_id: int, settled: bool, trouble: str, pause_s: float) -> None:
         """Say what has changed, and see to it that what is left is done later."""

@@ -21,8 +21,10 @@ import numpy as np
 
 from elanus.access.policy import Policy
 from elanus.access.restore import PolicyChange
+from elanus.meta.integrity import FileDamage
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
+from elanus.model.health import Condition
 from elanus.model.index import IndexDefinition, Warmup
 from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
 from elanus.model.requests import (
@@ -308,6 +310,19 @@ class Coordinator(Definitions, BackupKeeping, Protocol):
         """Its owner can no longer append to the channel's log: it is assigned again, under a new term."""
         ...
 
+    @call(Effect.SAME, lasts=True)
+    async def report_damage(self, collection_id: int, message: str) -> tuple[FileDamage, ...]:
+        """Verify the collection's files that an error message names, act on the damage and return it.
+
+        Raises QuarantinedError if the collection is quarantined afterwards.
+        """
+        ...
+
+    @reads
+    async def conditions(self) -> tuple[Condition, ...]:
+        """Return what degrades the cluster: collections that are loading or quarantined, and refused writes."""
+        ...
+
 
 # --- streaming node -------------------------------------------------------------------------------------------------
 class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
@@ -354,6 +369,8 @@ class ShardTarget(msgspec.Struct, frozen=True, kw_only=True):
     locations: dict[int, tuple[int, ...]] = {}
     partition_ids: tuple[int, ...] | None = None
     coordinator_term: int = 0
+    quarantine: str = ""
+    """Why a collection that should be loaded is not; reads fail with this reason."""
 
 
 class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -433,6 +450,11 @@ class Streaming(MomentSharing, ShardReading, Protocol):
         ...
 
     @reads
+    async def conditions(self) -> tuple[Condition, ...]:
+        """Return what degrades this node: quarantined shards, and refused writes."""
+        ...
+
+    @reads
     async def ping(self) -> tuple[str, ...]:
         """The channels that the node owns, those included whose log has to be opened again before they take writes."""
         ...
@@ -455,6 +477,8 @@ class SegmentLoad(msgspec.Struct, frozen=True, kw_only=True):
     field_warmup: dict[int, Warmup] = {}
     index_warmup: dict[int, Warmup] = {}
     coordinator_term: int = 0
+    load_id: int = 0
+    """Changes when the collection is released and loaded again, and survives restarts."""
 
 
 class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
@@ -491,6 +515,14 @@ class Query(SegmentReading, Protocol):
     async def release(self, segment_ids: tuple[int, ...], coordinator_term: int) -> None: ...
     @repeatable
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None: ...
+    @call(Effect.NOTHING, lasts=True)
+    async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
+        """Verify the open files of a loaded segment again.
+
+        Releases the segment and raises CorruptedError or ObjectNotFoundError if one is damaged or missing.
+        """
+        ...
+
     @reads
     async def status(self) -> NodeStatus: ...
 

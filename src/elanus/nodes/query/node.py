@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 from weakref import WeakSet, WeakValueDictionary
@@ -22,7 +23,8 @@ import numpy as np
 from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copied
-from elanus.base.errors import UnavailableError, if_possible
+from elanus.base.errors import CorruptedError, UnavailableError, UnforeseenError, if_possible
+from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import HIT_US, LoopTime, run_weighed
 from elanus.index.contract import VectorIndex
@@ -38,10 +40,11 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import Metric
 from elanus.nodes.cluster.term_fence import HighestTerm
+from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.prepared_search import RecentDeletes, Refusal, SegmentRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked_each
-from elanus.objects.checksums import open_local
+from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import Execution, merged_on_node
 from elanus.search.fulltext.bm25_stats import weighed_alone
@@ -107,6 +110,7 @@ class QueryNode:
         self._improving: Job | None = None
         self._improved_s = 0.0
         self._terms = HighestTerm()
+        self.crashes = CrashJournal(runtime)
 
     @property
     def held(self) -> tuple[int, ...]:
@@ -125,7 +129,7 @@ class QueryNode:
 
     async def _load(self, entry: SegmentEntry, load: SegmentLoad) -> None:
         segment_id = entry.segment_id
-        async with self._loading.setdefault(segment_id, asyncio.Lock()):
+        async with self._loading.setdefault(segment_id, asyncio.Lock()), self._journaled(entry, load):
             known = self._segments.get(segment_id)
             files = self._files.setdefault(segment_id, ShelvedFiles(self._file_cache, load.manifest.collection_id))
             try:
@@ -141,6 +145,14 @@ class QueryNode:
                 if segment_id not in self._segments:
                     self._files.pop(segment_id, None)
                     files.drop(files.all)
+
+    def _journaled(self, entry: SegmentEntry, load: SegmentLoad) -> AbstractAsyncContextManager[None]:
+        """Return the crash journal's record of a load that opens files; one that only adds deletes needs none."""
+        known = self._segments.get(entry.segment_id)
+        if known is not None and known.entry.indexes == entry.indexes:
+            return nullcontext()
+        subject = f"load {load.load_id} of segment {entry.segment_id}"
+        return self.crashes.running((subject,), "release the collection and load it to try again")
 
     async def _bring_up_to_date(
         self, segment: SealedSegment, files: ShelvedFiles, entry: SegmentEntry, load: SegmentLoad
@@ -276,8 +288,25 @@ class QueryNode:
 
     async def _try(self, work: Callable[[], Awaitable[None]]) -> None:
         """What nobody waits for, and does without if the store has trouble or no thread has room."""
-        with if_possible():
+        # A read that needs a damaged file reports it.
+        with suppress(CorruptedError, UnforeseenError), if_possible(), contained(self._runtime.tasks, "prefetching"):
             await work()
+
+    async def scrub(self, segment_id: int, bytes_per_s: int) -> None:
+        files = self._files.get(segment_id)
+        for file in () if files is None else tuple(files.all):
+            try:
+                if file.value is not None:
+                    await verify_file(self._runtime, self._objects, file.ref, bytes_per_s)
+            except (CorruptedError, ObjectNotFoundError):
+                if file not in file.files.all:
+                    continue  # It was replaced or released meanwhile.
+                self._let_go(segment_id)
+                self._execution.masks.forget_segment(segment_id)
+                copy = self._objects.local_path(file.ref.key) if self._file_cache.is_limited else None
+                if copy is not None:
+                    await self._runtime.compute.run_io(self._runtime.files.remove, copy)
+                raise
 
     async def _fold_deletes(self, segment: SealedSegment, manifest: Manifest) -> None:
         await fold_deletes(self._runtime, self._objects, segment, manifest)

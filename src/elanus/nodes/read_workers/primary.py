@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 import msgspec
 import numpy as np
 
-from elanus.base.errors import PASSING, ElanusError, FencedError, ReplyLostError, UnavailableError
+from elanus.base.errors import PASSING, CorruptedError, ElanusError, FencedError, ReplyLostError, UnavailableError
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.base.telemetry.events import Events
@@ -251,7 +251,7 @@ class ReadWorkers:
             try:
                 head = await self._manifests.read(vchannel)
             except ElanusError as error:
-                if error.action not in PASSING:
+                if error.action not in PASSING and not isinstance(error, CorruptedError):
                     raise
                 return  # The rows go with the next ones that are sealed.
             shard = self._shards.setdefault(vchannel, _Shard())

@@ -41,8 +41,10 @@ from elanus.base.errors import (
     DiskFullError,
     ElanusError,
     FencedError,
+    OutcomeUnknownError,
     OverloadedError,
     UnavailableError,
+    UnforeseenError,
     check,
 )
 from elanus.base.limits import (
@@ -51,6 +53,7 @@ from elanus.base.limits import (
     PENDING_WRITE_BYTES_MAX,
     PENDING_WRITES_MAX,
 )
+from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_weighed
@@ -74,6 +77,7 @@ from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import Stamps
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
+from elanus.objects import paths
 from elanus.segment.growing import TAKEN_BYTE_US
 from elanus.wal.log import LogWriter
 from elanus.wal.records import encode_record
@@ -235,7 +239,19 @@ class Channel:
         shard = self.shards.get(vchannel)
         if shard is None or shard.dropped:
             raise ChannelNotAvailableError(vchannel)
+        shard.check_quarantine()
         return shard
+
+    async def report_damage(self, shard: Shard, error: ElanusError) -> None:
+        """Have the coordinator verify the shard's files that the error names.
+
+        Raises QuarantinedError if the collection is quarantined, and UnavailableError if a derived file is being
+        replaced, so that the caller's work may succeed later. Returns if no damage is found.
+        """
+        collection_id = shard.manifest.collection_id
+        names_file = paths.shard_prefix(collection_id, shard.vchannel) in error.message
+        if names_file and await self._coordinator.report_damage(collection_id, error.message):
+            raise UnavailableError(f"{error.message}; the file is being replaced, retry the request") from error
 
     # --- writes -----------------------------------------------------------------------------------------------------
     async def write(self, write: ShardWrite) -> WriteReply:
@@ -308,14 +324,15 @@ class Channel:
         records = [self._stamp(pending) for pending in batch]
         try:
             size_bytes = sum(pending.size_bytes for pending in batch)
-            payloads = await run_weighed(self._runtime.compute, BYTE_US * size_bytes, _encoded, records)
+            with contained(self._runtime.tasks, f"encoding of a batch for {self.pchannel}"):
+                payloads = await run_weighed(self._runtime.compute, BYTE_US * size_bytes, _encoded, records)
             first = await writer.append(payloads)
         except ElanusError as error:
             for pending in batch:
                 # A fenced log has taken nothing: the one who owns it now may be asked.
                 fenced = isinstance(error, FencedError)
                 settle(pending.reply, ChannelNotAvailableError(pending.vchannel) if fenced else error.copy())
-            if not isinstance(error, OverloadedError):  # Then nothing was written, and the log goes on.
+            if not isinstance(error, OverloadedError | UnforeseenError):  # After these, nothing was written.
                 self._fail(writer, error)
             return
         await self._stage(records, size_bytes)
@@ -329,7 +346,7 @@ class Channel:
         shard = self.shards.get(record.vchannel)
         if shard is not None and isinstance(record, WriteRecord) and record.batch is not None:
             # Without room on a thread it is copied when it is applied.
-            with suppress(OverloadedError):
+            with suppress(OverloadedError, UnforeseenError), contained(self._runtime.tasks, "staging of an insert"):
                 await self._runtime.compute.run(shard.active.stage, record.batch)
 
     def _take_batch(self) -> list[_Pending]:
@@ -350,12 +367,13 @@ class Channel:
     def _admit(self, pending: _Pending) -> bool:
         """Refuse here whatever can be refused; afterwards nothing is skipped."""
         try:
-            if pending.write is not None:
-                self._check_write(pending.write)
-            elif isinstance(pending.change, Definition):
-                return self._is_new(pending, pending.change)
-            elif pending.change is not None:
-                return self._check_change(pending, pending.change)
+            with contained(self._runtime.tasks, "admission of a write"):
+                if pending.write is not None:
+                    self._check_write(pending.write)
+                elif isinstance(pending.change, Definition):
+                    return self._is_new(pending, pending.change)
+                elif pending.change is not None:
+                    return self._check_change(pending, pending.change)
         except ElanusError as error:
             settle(pending.reply, error)
             return False
@@ -389,7 +407,8 @@ class Channel:
         if shard is None and change.kind != ChangeKind.CREATE:
             raise ChannelNotAvailableError(change.vchannel)
         if shard is not None and change.intent_id <= shard.intent_id:
-            shard.recall(change)
+            if not shard.quarantine:
+                shard.recall(change)
             settle(pending.reply, WriteReply(shard.last_timestamp, shard.last_position))
             return False
         if shard is not None and change.schema is not None:
@@ -420,7 +439,12 @@ class Channel:
             position = first._replace(offset=offset)
             self.apply(record, position)
             touched.add(record.vchannel)
-            settle(pending.reply, WriteReply(record.timestamp, position))
+            shard = self.shards.get(record.vchannel)
+            if shard is not None and shard.quarantine and isinstance(record, WriteRecord):
+                message = f"the write is in the WAL, but its shard is quarantined: {shard.quarantine}"
+                settle(pending.reply, OutcomeUnknownError(message))
+            else:
+                settle(pending.reply, WriteReply(record.timestamp, position))
         self._node.batch_applied([self.shards[vchannel] for vchannel in sorted(touched) if vchannel in self.shards])
 
     def apply(self, record: Record, position: Position) -> None:
@@ -439,9 +463,23 @@ class Channel:
             if shard is None and record.change.kind == ChangeKind.CREATE:
                 shard = self.shards[record.vchannel] = self._node.new_shard(record.change, before)
             if shard is not None and position > shard.manifest.flushed_through:
-                shard.apply_change(record, position)
+                self._apply_to(shard, record, position)
         elif shard is not None and position > shard.manifest.flushed_through and not shard.dropped:
-            shard.apply(record, position)
+            self._apply_to(shard, record, position)
+
+    def _apply_to(self, shard: Shard, record: WriteRecord | ChangeRecord, position: Position) -> None:
+        """Apply a record to its shard, or quarantine the shard if that fails: part of it may have been applied."""
+        if not shard.quarantine:
+            try:
+                with contained(self._runtime.tasks, f"applying a record to {shard.vchannel}"):
+                    if isinstance(record, ChangeRecord):
+                        shard.apply_change(record, position)
+                    else:
+                        shard.apply(record, position)
+                return
+            except ElanusError as error:
+                shard.enter_quarantine(f"{error.message}; restart the server to replay the WAL, or drop the collection")
+        shard.skip(record, position)
 
     def _keep_definition(self, number: int, before: Position) -> None:
         self._definitions.append((number, before))

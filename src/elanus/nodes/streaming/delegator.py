@@ -26,7 +26,14 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from elanus.base.errors import ElanusError, ReplyLostError, StorageError, UnavailableError
+from elanus.base.errors import (
+    CorruptedError,
+    ElanusError,
+    QuarantinedError,
+    ReplyLostError,
+    StorageError,
+    UnavailableError,
+)
 from elanus.base.runtime.interfaces import Clock, Runtime
 from elanus.base.runtime.offload import HIT_US, run_weighed
 from elanus.base.telemetry.metrics import METRICS
@@ -175,11 +182,16 @@ class Delegator:
         growing: Callable[[CollectionSchema, list[GrowingReader], ShardRead, Visibility], Awaitable[R]],
         sealed: Callable[[Query, SegmentRead], Awaitable[R]],
     ) -> tuple[Shard, list[R]]:
-        for _ in range(READ_ATTEMPTS_MAX):
+        for attempt in range(1, READ_ATTEMPTS_MAX + 1):
             shard = await self._prepare(read)
             try:
                 return shard, await self._read_once(shard, read, growing, sealed)
-            except (SegmentNotFoundError, DeletesBehindError):
+            except CorruptedError as error:
+                await self._channel.report_damage(shard, error)
+                raise
+            except (SegmentNotFoundError, DeletesBehindError) as error:
+                if attempt == READ_ATTEMPTS_MAX:
+                    await self._channel.report_damage(shard, error)
                 await self._clock.sleep(_POLL_S)
         raise UnavailableError(f"{read.vchannel}: its segments keep moving")
 
@@ -208,6 +220,9 @@ class Delegator:
             except TimeoutError:
                 raise ReadTimeoutError(f"{read.vchannel} is not serviceable yet") from None
         if shard.view is None:
+            shard.check_quarantine()
+            if shard.unloaded_reason:
+                raise QuarantinedError(f"the collection is quarantined: {shard.unloaded_reason}")
             raise CollectionNotLoadedError(shard.manifest.collection_id)
         return shard
 

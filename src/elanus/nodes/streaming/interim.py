@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from elanus.base.errors import OverloadedError
+from elanus.base.errors import OverloadedError, UnforeseenError
+from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.events import Events
 from elanus.index.columns.whole_query_scan import ScoredVectors
@@ -54,7 +55,10 @@ class InterimBuilds:
         """Where no thread has room for it, a later search begins it anew."""
         metric, before = Metric(vector.metric), heads.head(vector.field_id)
         try:
-            head = await self._runtime.compute.run(built_head, vectors, metric, vector.params, before)
+            with contained(self._runtime.tasks, f"interim index of field {vector.field_id}"):
+                head = await self._runtime.compute.run(built_head, vectors, metric, vector.params, before)
+        except UnforeseenError:
+            head = None  # The rows are scanned instead.
         except OverloadedError as error:
             heads.give_up(vector.field_id)
             self._events.info("index.interim_put_off", field=vector.field_id, error=error.message)

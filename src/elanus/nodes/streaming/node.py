@@ -26,13 +26,23 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from elanus.base.errors import Action, ElanusError, FencedError, OverloadedError, UnavailableError
+from elanus.base.errors import (
+    PASSING,
+    Action,
+    CorruptedError,
+    ElanusError,
+    FencedError,
+    OverloadedError,
+    QuarantinedError,
+    UnavailableError,
+)
 from elanus.base.limits import MIB
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.offload import LoopTime
 from elanus.base.telemetry.events import Events
 from elanus.meta.catalog import Stored, advance_replay, fetch, fetch_all, fetch_channel, owns, run
+from elanus.meta.integrity import WAY_OUT
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import (
     COLLECTIONS,
@@ -43,12 +53,15 @@ from elanus.meta.records import (
     LoadRecord,
     Pchannel,
     SavedDefinition,
+    ShardPointer,
     collection_key,
     owner_key,
+    shard_key,
 )
 from elanus.meta.store import Compare, Transaction
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError, UnsupportedError
+from elanus.model.health import Condition, ConditionKind
 from elanus.model.reads import Found, Hits, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import Definition, ShardChange
@@ -73,6 +86,7 @@ from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.prepared_search import Searchers, shard_again
 from elanus.nodes.streaming.query_batching import Asking, Together
 from elanus.nodes.streaming.shard import Shard
+from elanus.objects.store import ObjectNotFoundError
 from elanus.search.execute import Execution
 from elanus.search.prepared import Ready
 from elanus.wal.log import Log, SharedLog
@@ -321,22 +335,40 @@ class StreamingNode:
             for vchannel in collection.vchannels:
                 if pchannel_of(vchannel) != channel.pchannel:
                     continue
-                head = await manifests.read(vchannel)
-                if head is None:
-                    raise ChannelNotAvailableError(vchannel)
-                replay_after = head.pointer.record.previous_flushed_through
-                if head.pointer.record.previous is None:
-                    replay_after = head.manifest.flushed_through
-                shard = Shard(head.manifest, collection.schema, committed=True, replay_after=replay_after)
+                shard = await self._read_shard(manifests, collection, vchannel)
                 shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
-                shard.expect(collection.collection_id in loads)
+                shard.expect(collection.collection_id in loads and not shard.quarantine)
                 channel.shards[vchannel] = shard
+
+    async def _read_shard(self, manifests: Manifests, collection: Collection, vchannel: str) -> Shard:
+        """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""
+        try:
+            head = await manifests.read(vchannel)
+        except (CorruptedError, ObjectNotFoundError) as error:
+            stored = await fetch(self._storage.meta, ShardPointer, shard_key(vchannel))
+            if stored is None:
+                raise ChannelNotAvailableError(vchannel) from error
+            pointer = stored.record
+            empty = Manifest(vchannel, collection.collection_id, pointer.version, "", 0, pointer.flushed_through)
+            shard = Shard(empty, collection.schema, committed=True, replay_after=_replay_after(pointer))
+            shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
+            self._events.error("shard.quarantined", shard=vchannel, reason=shard.quarantine)
+            return shard
+        if head is None:
+            raise ChannelNotAvailableError(vchannel)
+        return Shard(head.manifest, collection.schema, committed=True, replay_after=_replay_after(head.pointer.record))
 
     async def _take_newest(self, channel: Channel) -> None:
         """The manifests as the last owner left them."""
         manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
         for vchannel, shard in list(channel.shards.items()):
-            head = await manifests.read(vchannel)
+            if shard.quarantine:
+                continue
+            try:
+                head = await manifests.read(vchannel)
+            except (CorruptedError, ObjectNotFoundError) as error:
+                shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
+                continue
             if head is not None and (not shard.committed or head.manifest.version > shard.manifest.version):
                 shard.install(head.manifest)
 
@@ -459,7 +491,11 @@ class StreamingNode:
         if owned.following is not None:
             # The view may begin only when this follower has applied everything that the manifest covers.
             await owned.following.reach(target.manifest.flushed_through)
-        shard = self._owned(target.manifest.vchannel).channel.shard(target.manifest.vchannel)
+        try:
+            shard = self._owned(target.manifest.vchannel).channel.shard(target.manifest.vchannel)
+        except QuarantinedError:
+            return  # The collection's other shards are placed all the same.
+        shard.unloaded_reason = target.quarantine
         if target.manifest.version >= shard.manifest.version and not shard.committed:
             shard.install(target.manifest)
         shard.expect(target.loaded)
@@ -484,6 +520,16 @@ class StreamingNode:
     async def shortage(self) -> str:
         found = self._room.shortage()
         return "" if found is None else found.message
+
+    async def conditions(self) -> tuple[Condition, ...]:
+        found = [
+            Condition(ConditionKind.QUARANTINED, f"shard {vchannel}: {shard.quarantine}", shard.manifest.collection_id)
+            for owned in self._channels.values()
+            for vchannel, shard in owned.channel.shards.items()
+            if shard.quarantine and not shard.dropped
+        ]
+        shortage = await self.shortage()
+        return (*found, Condition(ConditionKind.WRITES_REFUSED, shortage)) if shortage else tuple(found)
 
     async def ping(self) -> tuple[str, ...]:
         return tuple(sorted(pchannel for pchannel, owned in self._channels.items() if owned.following is None))
@@ -550,6 +596,7 @@ class StreamingNode:
             term = owned.channel.term
             with contained(self._storage.runtime.tasks, f"flush of {vchannel}"):
                 while shard.manifest.flushed_through < self._flush_through[vchannel] and not shard.dropped:
+                    shard.check_quarantine()
                     await self._flusher.flush(shard, owned.guard, owned.channel.term)
                 await self._flusher.settle(shard, owned.guard, owned.channel.term)
                 await self._release_log(owned)
@@ -557,12 +604,21 @@ class StreamingNode:
             self._events.warning("flush.failed", shard=vchannel, error=error.message)
             # If this node opens the channel under a newer term, or has done so, what is left is flushed under that one.
             return owned.channel.is_owned and owned.channel.term == term
+        except (CorruptedError, ObjectNotFoundError) as error:
+            self._events.error("flush.failed", shard=vchannel, error=error.message)
+            return not await self._is_mended(owned.channel, shard, error)
         except ElanusError as error:
-            if error.action is Action.CORRUPTED:
-                raise
             self._events.warning("flush.failed", shard=vchannel, error=error.message)
             return error.action not in (Action.RETRY, Action.UNKNOWN)
         return shard.dropped or shard.manifest.flushed_through >= self._flush_through[vchannel]
+
+    async def _is_mended(self, channel: Channel, shard: Shard, error: ElanusError) -> bool:
+        """Report the damage that a flush met. Return whether the flush may succeed if it is repeated."""
+        try:
+            await channel.report_damage(shard, error)
+        except ElanusError as outcome:
+            return outcome.action in PASSING
+        return False
 
     def _is_full(self, shard: Shard) -> bool:
         return shard.active.size_bytes >= self._limits.growing_bytes_max
@@ -570,10 +626,9 @@ class StreamingNode:
     async def _try_release(self, owned: _Owned) -> None:
         """Without a flush: where nothing is written, definitions alone fill the log."""
         try:
-            await self._release_log(owned)
+            with contained(self._storage.runtime.tasks, f"truncation of {owned.channel.pchannel}"):
+                await self._release_log(owned)
         except ElanusError as error:
-            if error.action is Action.CORRUPTED:
-                raise
             self._events.info("log.not_released", pchannel=owned.channel.pchannel, error=error.message)
 
     async def _release_log(self, owned: _Owned) -> None:
@@ -589,3 +644,8 @@ class StreamingNode:
                 return
             await run(meta, advance_replay(record, position, channel.stamps.last), (owned.guard,))
             await self._log.truncate(channel.pchannel, position)
+
+
+def _replay_after(pointer: ShardPointer) -> Position:
+    """Return the position above which the WAL is kept for a shard: that of its previous manifest."""
+    return pointer.flushed_through if pointer.previous is None else pointer.previous_flushed_through

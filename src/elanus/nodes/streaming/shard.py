@@ -23,7 +23,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.errors import InvariantError, UnavailableError, check
+from elanus.base.errors import InvariantError, QuarantinedError, UnavailableError, check
 from elanus.model.channel import Position
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, ChannelNotAvailableError, SchemaChangedError
@@ -125,6 +125,10 @@ class Shard:
         self.sealing: list[GrowingSegment] = []
         self.view: View | None = None
         self.awaited = False
+        self.quarantine = ""
+        """Why the state in memory may be wrong. If set, the shard is not read, written or flushed."""
+        self.unloaded_reason = ""
+        """Why the coordinator serves no view although the collection is loaded."""
         self._given_up = False
         self._turned = asyncio.Event()
         """Set, and replaced, whenever `view`, `awaited` or `_given_up` has changed."""
@@ -171,6 +175,25 @@ class Shard:
                 case _:
                     raise InvariantError(f"{self.vchannel}: {change.kind} without a schema")
         self._moved_to(position, record.timestamp)
+
+    def enter_quarantine(self, reason: str) -> None:
+        """Stop serving the shard for as long as this node holds it, and fail the reads that wait for a view."""
+        self.quarantine = reason
+        self._retire()
+        self.view = None
+        self.expect(False)
+
+    def skip(self, record: WriteRecord | ChangeRecord, position: Position) -> None:
+        """Pass over a record of a quarantined shard. Only a drop takes effect; a later replay applies the others."""
+        if isinstance(record, ChangeRecord):
+            self.intent_id = max(self.intent_id, record.change.intent_id)
+            self.dropped |= record.change.kind == ChangeKind.DROP
+        self._moved_to(position, record.timestamp)
+
+    def check_quarantine(self) -> None:
+        """Raise QuarantinedError if the shard is quarantined."""
+        if self.quarantine:
+            raise QuarantinedError(f"shard {self.vchannel} is quarantined: {self.quarantine}")
 
     def recall(self, change: ShardChange) -> None:
         """Apply a change whose record this owner has not replayed.

@@ -301,5 +301,6 @@ def load_state(leader: Leader, request: PartitionsRequest) -> LoadState:
     wanted = _partition_ids(record, request.partitions)
     if loaded is None or not set(wanted) <= set(loaded):
         return LoadState(LoadStatus.NOT_LOADED, 0)
+    leader.quarantine.check(record.collection_id)
     percentage = leader.placement.percentage(record)
     return LoadState(LoadStatus.LOADED if percentage == 100 else LoadStatus.LOADING, percentage)

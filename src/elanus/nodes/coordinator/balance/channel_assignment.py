@@ -23,6 +23,7 @@ from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import Action, ElanusError, UnavailableError
+from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.catalog import assign, elected, fetch_channel, run
 from elanus.meta.store import Transaction
@@ -265,7 +266,8 @@ class Channels:
             return
         if self.owners.get(name) != wanted or name in self._needing_term:
             try:
-                await self._give(name, wanted)
+                with contained(self._context.runtime.tasks, f"assignment of {name}"):
+                    await self._give(name, wanted)
             except ElanusError as error:
                 if not self._adopts and not self._settled[name].is_set():
                     self._start_errors.append(error)

@@ -20,13 +20,13 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
-from elanus.base.errors import ElanusError, UnavailableError
+from elanus.base.errors import CorruptedError, ElanusError, QuarantinedError, UnavailableError
 from elanus.base.runtime.futures import gather_all
 from elanus.index.errors import IndexParameterError
 from elanus.index.registry import resolve
@@ -59,6 +59,7 @@ from elanus.nodes.protocols.contracts import (
     Streaming,
     WriteReply,
 )
+from elanus.objects.store import ObjectNotFoundError
 from elanus.segment.memory_estimate import footprint
 
 T = TypeVar("T")
@@ -334,6 +335,20 @@ class Placement:
             self._expected.discard(collection.collection_id)
         return settled
 
+    async def quarantine(self, collection: Collection, reason: str) -> None:
+        """Unload a collection, and have its delegators fail reads with `reason`."""
+        self._forget_gone()
+        for vchannel in collection.vchannels:
+            with suppress(CorruptedError, ObjectNotFoundError):
+                await self.shard_as_seen(vchannel)
+            state = self.shards.get(vchannel)
+            if state is not None:
+                target = ShardTarget(manifest=state.manifest, loaded=False, quarantine=reason)
+                for node_id in self._owners.delegators(pchannel_of(vchannel)):
+                    await self._set_target(state, node_id, target)
+                state.targets.clear()
+        await self._unload(collection)
+
     def _forget_gone(self) -> None:
         for node_id in [node_id for node_id in self.held if node_id not in self._peers.query]:
             del self.held[node_id]
@@ -427,6 +442,7 @@ class Placement:
                     metrics=searched_metrics(collection),
                     field_warmup=field_warmup(collection),
                     index_warmup=index_warmup(collection),
+                    load_id=self._catalog.load_id(collection.collection_id),
                     coordinator_term=self.term,
                 )
                 await self._peers.while_there(self._tasks, node_id, self._node(node_id).load(order))
@@ -480,9 +496,10 @@ class Placement:
             return True
         vchannel = state.manifest.vchannel
         for node_id in self._owners.delegators(pchannel_of(vchannel)):
-            status: ShardStatus = await self._owners.ask_node(node_id, lambda node: node.status(vchannel))
-            if 0 <= status.pinned_version < state.served_version:
-                return False
+            with suppress(QuarantinedError):
+                status: ShardStatus = await self._owners.ask_node(node_id, lambda node: node.status(vchannel))
+                if 0 <= status.pinned_version < state.served_version:
+                    return False
         for segment_id, node_id in sorted(state.surplus):
             if node_id not in state.locations.get(segment_id, ()):
                 await self._release_at(node_id, (segment_id,))

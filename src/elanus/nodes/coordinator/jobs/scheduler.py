@@ -66,8 +66,10 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     without_segments,
 )
 from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
+from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.task_slots import Workers
 from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.nodes.crash_journal import JobCrashedError
 from elanus.nodes.protocols.contracts import CompactTask, Data
 from elanus.nodes.task_cost import build_s, merge_s
 
@@ -152,8 +154,9 @@ class Background:
         self._compactions = Compactions(limits.segment_bytes_max)
         self._failures: dict[tuple[int, int], str] = {}
 
-    def start(self) -> None:
+    def start(self, quarantine: Quarantine) -> None:
         """Begin to work."""
+        self._quarantine = quarantine
         self._loop.start()
 
     def works_on(self, collection_id: int) -> bool:
@@ -183,6 +186,8 @@ class Background:
             if collection is None:
                 self._compactions.forget(collection_id)
                 return
+            if self._quarantine.reason(collection_id):
+                return
             for vchannel in collection.vchannels:
                 try:
                     with contained(self._runtime.tasks, f"background look at {vchannel}"):
@@ -200,6 +205,7 @@ class Background:
         if self._existing(collection_id) is None:
             return False
         self._events.warning("background.task_failed", shard=vchannel, error=error.message)
+        self._quarantine.suspect(collection_id, error)
         return error.action in PASSING
 
     def _existing(self, collection_id: int) -> Collection | None:
@@ -405,7 +411,7 @@ class Background:
         try:
             estimated_s = build_s(entry, _field(planned, definition))
             return await self._workers.build(vchannel, estimated_s, definition, newest)
-        except IndexBuildError as error:
+        except (IndexBuildError, JobCrashedError) as error:
             # The segment is searched without it; whoever asks for the index's state is told.
             self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
             return None
@@ -547,6 +553,7 @@ class Background:
         self, collection: Collection, compaction_id: int, asked: CompactRequest, key: FieldSchema | None
     ) -> int:
         """Plan to rewrite all segments, or to deal out all rows anew by a key; the number of merges planned."""
+        self._quarantine.check(collection.collection_id)
         bytes_max = min(asked.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
         merges: list[Merge] = []
         for vchannel in collection.vchannels:

@@ -85,6 +85,11 @@ class Catalog:
         stored = self.stored_configs
         return {DEFAULT_RESOURCE_GROUP: DEFAULT_GROUP_CONFIG, **({} if stored is None else stored.record.configs)}
 
+    def load_id(self, collection_id: int) -> int:
+        """Return a number that changes when the collection is released and loaded again; 0 if it is not loaded."""
+        load = self.loads.get(collection_id)
+        return 0 if load is None else load.create_revision
+
     def database(self, name: str) -> Stored[Database]:
         """The database of that name; empty means the default one."""
         stored = self.databases.get(name or DEFAULT_DATABASE)

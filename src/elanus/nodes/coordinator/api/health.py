@@ -1,0 +1,63 @@
+"""The coordinator's calls about damage and degraded conditions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from elanus.base.errors import ElanusError
+from elanus.meta.integrity import FileDamage
+from elanus.model.health import Condition, ConditionKind
+from elanus.nodes.coordinator.api.base import Service
+
+ASK_S_MAX: Final = 0.5
+"""A streaming node that takes longer to report its conditions is left out; its own health port shows them."""
+
+
+class Health(Service):
+    """Verifies files that nodes report as damaged, and collects what degrades the cluster."""
+
+    async def report_damage(self, collection_id: int, message: str) -> tuple[FileDamage, ...]:
+        quarantine = self.leader.quarantine
+        quarantine.check(collection_id)
+        found = await quarantine.investigate(collection_id, message)
+        quarantine.check(collection_id)
+        return tuple(found)
+
+    async def conditions(self) -> tuple[Condition, ...]:
+        of_nodes = await asyncio.gather(*(self._of_node(node_id) for node_id in self.leader.peers.streaming))
+        found = dict.fromkeys((*self._of_collections(), *(one for reported in of_nodes for one in reported)))
+        return tuple(map(self._named, found))
+
+    def _of_collections(self) -> Iterator[Condition]:
+        leader = self.leader
+        quarantined = leader.quarantine.reasons()
+        for collection_id, reason in quarantined.items():
+            yield Condition(ConditionKind.QUARANTINED, reason, collection_id)
+        for collection_id in leader.catalog.loads:
+            stored = leader.catalog.collections.get(collection_id)
+            if stored is not None and collection_id not in quarantined:
+                percentage, trouble = leader.placement.percentage(stored.record), leader.trouble(collection_id)
+                if percentage < 100:
+                    reason = f"{percentage} %; {trouble}" if trouble else f"{percentage} %"
+                    yield Condition(ConditionKind.LOADING, reason, collection_id)
+
+    async def _of_node(self, node_id: int) -> tuple[Condition, ...]:
+        leader = self.leader
+        try:
+            return await leader.tasks.timeout(
+                ASK_S_MAX, leader.channels.ask_node(node_id, lambda node: node.conditions())
+            )
+        except (ElanusError, TimeoutError):
+            return ()
+
+    def _named(self, condition: Condition) -> Condition:
+        catalog = self.leader.catalog
+        stored = catalog.collections.get(condition.collection_id)
+        if stored is None:
+            return condition
+        databases = {one.record.database_id: name for name, one in catalog.databases.items()}
+        return replace(condition, collection=f"{databases.get(stored.record.database_id, '')}.{stored.record.name}")

@@ -1,0 +1,80 @@
+"""The scrubber: a slow background pass that finds damage in files that are already loaded.
+
+Files are verified when they are opened, but a mapped file can change on disk afterwards. In each pass, every query node
+reads its own copies of the loaded segments again, one segment at a time and at a limited rate. The coordinator verifies
+the manifests of all collections. Data files of released collections are verified when they are next loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from elanus.base.errors import CorruptedError, if_possible
+from elanus.base.limits import MIB
+from elanus.base.runtime.periodic import Loop, Pace
+from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.context import CoordinatorContext
+from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.metadata.catalog import Catalog
+from elanus.objects import paths
+from elanus.objects.store import ObjectNotFoundError
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubLimits:
+    """`interval_s` is the pause between two passes; 0 turns the scrubber off."""
+
+    interval_s: float = 0.0
+    bytes_per_s: int = 8 * MIB
+
+
+class Scrubber:
+    """Runs the passes. `changed` is called with the id of each collection that has to be placed again."""
+
+    def __init__(
+        self,
+        context: CoordinatorContext,
+        catalog: Catalog,
+        placement: Placement,
+        peers: Peers,
+        quarantine: Quarantine,
+        changed: Callable[[int], None],
+    ) -> None:
+        self._context = context
+        self._catalog = catalog
+        self._placement = placement
+        self._peers = peers
+        self._quarantine = quarantine
+        self._changed = changed
+
+    def start(self, limits: ScrubLimits) -> None:
+        """Run a pass every `limits.interval_s`, the first one after that time."""
+        if limits.interval_s:
+            pace = Pace(limits.interval_s, limits.interval_s, limits.interval_s)
+            context = self._context
+            Loop(context.runtime, "scrub", lambda: self._scrub(limits.bytes_per_s), pace, context.events).start()
+
+    async def _scrub(self, bytes_per_s: int) -> None:
+        for collection_id in list(self._catalog.collections):
+            await self._quarantine.verify(collection_id, lambda file: paths.parse_manifest(file.key) is not None)
+        held = [(node_id, one) for node_id, segments in self._placement.held.items() for one in segments]
+        for node_id, segment_id in held:
+            with if_possible():
+                await self._scrub_segment(node_id, segment_id, bytes_per_s)
+
+    async def _scrub_segment(self, node_id: int, segment_id: int, bytes_per_s: int) -> None:
+        node, held = self._peers.query.get(node_id), self._placement.held.get(node_id, {})
+        entry = held[segment_id].entry if segment_id in held else None
+        if node is None or entry is None:
+            return
+        try:
+            await self._peers.while_there(self._context.runtime.tasks, node_id, node.scrub(segment_id, bytes_per_s))
+        except (CorruptedError, ObjectNotFoundError) as error:
+            # The node has released the segment. If only its local copy was bad, the next load fetches a new one.
+            collection_id = paths.collection_of(entry.scalars.key)
+            held.pop(segment_id, None)
+            self._context.events.warning("scrub.failed", node=node_id, segment=segment_id, error=error.message)
+            self._changed(collection_id)
+            await self._quarantine.investigate(collection_id, error.message)

@@ -1,0 +1,1 @@
+"""Damage, failed records, crashed jobs and full disks stay confined to what they concern."""

@@ -16,7 +16,18 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_weighed
 from elanus.expr.binding.binder import Context, bind
-from elanus.expr.binding.bound_tree import Always, And, Compare, Filter, InSet, Operand, OperandKind, Tree, operands
+from elanus.expr.binding.bound_tree import (
+    Always,
+    And,
+    Between,
+    Compare,
+    Filter,
+    InSet,
+    Operand,
+    OperandKind,
+    Tree,
+    operands,
+)
 from elanus.expr.binding.operands import Constant, Predicate, Term, label, require_unicode
 from elanus.expr.errors import FilterError, UnknownFunctionError
 from elanus.expr.operators.sets import NumberSet, StringSet
@@ -223,6 +234,24 @@ def _values_of(tree: Tree | None, field_id: int) -> Values | None:
             return numbers.values if numbers.values.dtype.kind == "i" else None
         case InSet(operand, StringSet() as texts) if _is_field(operand, field_id):
             return texts.values
+    return None
+
+
+def lower_bound(filter: Filter, field_id: int) -> tuple[int | str, bool] | None:
+    """Return the value of an integer or VARCHAR field below which `filter` is never TRUE, and whether it is inclusive.
+
+    Returns None if the filter implies no such bound."""
+    children = filter.root.children if isinstance(filter.root, And) else (filter.root,)
+    bounds = [bound for child in children if (bound := _lower_bound_of(child, field_id)) is not None]
+    return max(bounds, key=lambda bound: bound[0], default=None)
+
+
+def _lower_bound_of(tree: Tree | None, field_id: int) -> tuple[int | str, bool] | None:
+    match tree:
+        case Compare(operand, ">" | ">=" as operator, int() | str() as value) if _is_field(operand, field_id):
+            return value, operator == ">="
+        case Between(operand, int() | str() as value, is_inclusive) if _is_field(operand, field_id):
+            return value, is_inclusive
     return None
 
 

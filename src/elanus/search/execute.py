@@ -35,6 +35,7 @@ from elanus.search.fulltext.postings import SegmentPostings, postings_of, search
 from elanus.search.grouping.keys import row_groups_us, rows_among
 from elanus.search.grouping.reduce import group_positions, merge_searched
 from elanus.search.grouping.segment_search import FIRST_K_MIN, FIRST_ROWS_PER_HIT, GroupedSearch
+from elanus.search.key_order_scan import first_matching_rows, scans_in_key_order
 from elanus.search.masks import (
     MaskCache,
     Masking,
@@ -296,19 +297,28 @@ class Execution:
         if read.terms is not None:
             return await self._count_terms(readers, read.terms, schema, visibility)
         filter_ = await parse_weighed(self._compute, read.filter, schema, read.templates, read.timezone, read.casts)
-        keys = named_values(filter_, schema.primary.field_id)
-        if keys is None:
+        key_id = schema.primary.field_id
+        keys = named_values(filter_, key_id)
+        scans = keys is None and scans_in_key_order(read, filter_, key_id)
+        if keys is None and not scans:
             await self._make_masks(readers, filter_)
         if read.count_only and keys is None and filter_.elements is None:
             count = sum(counted_rows(reader, filter_, visibility, schema, self._masking) for reader in readers)
             return Found(row_count=count, read_timestamp=visibility.timestamp)
         _hold(readers, read, (filter_,), schema)
 
-        async def found_in(reader: SegmentReader) -> Found:
+        async def rows_of(reader: SegmentReader) -> Rows:
+            compute, masking = self._compute, self._masking
+            if scans:
+                first = await first_matching_rows(compute, reader, filter_, key_id, read.limit, visibility, masking)
+                if first is not None:
+                    return first
+                await self._make_masks((reader,), filter_)
             cost_us = 0.0 if keys is None else HIT_US * len(keys)
-            rows = await run_weighed(
-                self._compute, cost_us, matching_rows, reader, filter_, visibility, schema, self._masking
-            )
+            return await run_weighed(compute, cost_us, matching_rows, reader, filter_, visibility, schema, masking)
+
+        async def found_in(reader: SegmentReader) -> Found:
+            rows = await rows_of(reader)
             cost_us = _answering_us(reader, len(rows), read)
             return await run_weighed(self._compute, cost_us, _found, reader, rows, read, filter_, visibility.timestamp)
 

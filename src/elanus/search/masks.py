@@ -28,7 +28,7 @@ from elanus.segment.sealed import SealedSegment
 
 CACHE_BYTES_MAX: Final = 64 * 1024 * 1024
 CACHE_ENTRIES_MAX: Final = 4096
-_COMPARISON_US: Final = 0.001
+COMPARISON_US: Final = 0.001
 """Cost per row of one numeric comparison."""
 
 
@@ -216,7 +216,7 @@ def _unknown(
             unknown.append(UnknownMask(reader, key, reader, 0))
         elif isinstance(reader, GrowingReader) and (start := reader.segment.masks.row_count(key)) < reader.row_count:
             unknown.append(UnknownMask(reader, key, _Tail(reader.held(filter_.field_ids), start), start))
-    return [(one, effort(filter_, one.source) * _COMPARISON_US) for one in unknown]
+    return [(one, effort(filter_, one.source) * COMPARISON_US) for one in unknown]
 
 
 def keep_mask(unknown: UnknownMask, mask: Mask, cache: MaskCache) -> None:
@@ -258,7 +258,13 @@ def matching_rows(
     if keys is None:
         mask = row_mask(reader, filter_, visibility, masking)
         return np.arange(reader.row_count) if mask is None else mask.rows
-    rows = distinct(reader.find(keys)[1])
+    return matching_among(reader, distinct(reader.find(keys)[1]), filter_, visibility, masking)
+
+
+def matching_among(
+    reader: SegmentReader, rows: Rows, filter_: Filter, visibility: Visibility, masking: Masking
+) -> Rows:
+    """Return those of `rows` that are visible and match."""
     if len(rows) == 0:
         return rows
     return rows[evaluate(filter_, reader, rows, masking.chance, _visible(reader, visibility, masking.cache, rows))]

@@ -26,7 +26,7 @@ from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.segment.deletes import Deletes, Timestamps, hide
 from elanus.segment.growing_columns import GrowingArray, GrowingColumn
 from elanus.segment.interim_index import InterimHeads
-from elanus.segment.pk_index import KeyRuns
+from elanus.segment.pk_index import Key, KeyBound, KeyRuns
 from elanus.segment.reader import Visibility, filled_in, visible_rows
 from elanus.segment.vector_columns import searchable
 
@@ -197,6 +197,10 @@ class GrowingSegment:
         """Return all pairs (index in `keys`, row) with equal keys, including deleted rows."""
         return self._keys.find(keys)
 
+    def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
+        """See `SegmentReader.rows_by_key`."""
+        return self._keys.rows_by_key(start, count)
+
     def row_counts(self) -> dict[int, int]:
         """Return the row count of each partition, including deleted rows."""
         ids, counts = np.unique(self._partitions.view(self.row_count), return_counts=True)
@@ -318,6 +322,10 @@ class GrowingReader:
         probes, rows = self._segment.find(keys)
         inside = rows < self._row_count
         return probes[inside], rows[inside]
+
+    def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
+        rows, last = self._segment.rows_by_key(start, count)
+        return rows[rows < self._row_count], last
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
         segment, count = self._segment, self._row_count

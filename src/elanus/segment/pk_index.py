@@ -8,7 +8,10 @@ less than searching an extra run.
 
 from __future__ import annotations
 
-from typing import Final
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -19,6 +22,16 @@ from elanus.model.columns import Rows, Values
 
 _SHORT_ROWS: Final = 256
 _NOTHING: Final = (np.empty(0, np.int64), np.empty(0, np.int64))
+
+
+Key = int | str
+
+
+class KeyBound(NamedTuple):
+    """The start of a range of keys."""
+
+    key: Key
+    is_inclusive: bool
 
 
 def concatenate_values(first: Values, second: Values) -> Values:
@@ -76,6 +89,30 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
     return probe_rows, within + repeated(left, counts)
 
 
+def next_ranges(runs: Sequence[Values], start: KeyBound | None, count: int) -> tuple[list[slice], Key | None]:
+    """Return the positions in each sorted run of the smallest keys from `start` on, and the largest of those keys.
+
+    The ranges hold at least `count` positions in all and never split equal keys. The key is None if they reach the end
+    of every run."""
+    firsts = [0 if start is None else _position(run, start.key, after_equal=not start.is_inclusive) for run in runs]
+    ends = [
+        _key_at(run, first + count - 1) for run, first in zip(runs, firsts, strict=True) if first + count < len(run)
+    ]
+    last = min(ends, default=None)
+    stops = [len(run) if last is None else _position(run, last, after_equal=True) for run in runs]
+    return [slice(first, stop) for first, stop in zip(firsts, stops, strict=True)], last
+
+
+def _key_at(keys: Values, position: int) -> Key:
+    key: Key = int(keys[position]) if isinstance(keys, np.ndarray) else keys[position].as_py()
+    return key
+
+
+def _position(sorted_keys: Values, key: Key, *, after_equal: bool) -> int:
+    bisect = bisect_right if after_equal else bisect_left
+    return bisect(range(len(sorted_keys)), key, key=partial(_key_at, sorted_keys))
+
+
 class KeyRuns:
     """Primary key index of a growing segment, stored as sorted runs."""
 
@@ -101,3 +138,9 @@ class KeyRuns:
         if len(pairs) < 2:
             return pairs[0] if pairs else _NOTHING
         return np.concatenate([pair[0] for pair in pairs]), np.concatenate([pair[1] for pair in pairs])
+
+    def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
+        """See `SegmentReader.rows_by_key`."""
+        runs = tuple(self._runs)
+        ranges, last = next_ranges([keys for keys, _ in runs], start, count)
+        return np.concatenate([_NOTHING[1], *(rows[part] for (_, rows), part in zip(runs, ranges, strict=True))]), last

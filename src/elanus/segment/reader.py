@@ -19,6 +19,7 @@ from elanus.model.ttl import Expiry
 from elanus.model.types import DataType
 from elanus.rows.structs import counting_part
 from elanus.segment.deletes import Timestamps
+from elanus.segment.pk_index import Key, KeyBound
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +77,12 @@ class SegmentReader(Protocol):
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
         """Return all pairs (index in `keys`, row) with equal keys, whether visible or not."""
+        ...
+
+    def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
+        """Return all rows, visible or not, of the smallest keys from `start` on, and the largest of those keys.
+
+        There are about `count` rows or more, in no particular order. The key is None if no larger key exists."""
         ...
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:

@@ -32,7 +32,7 @@ from elanus.segment.formats.files import ScalarFile
 from elanus.segment.formats.open_files import Opened, VectorFile
 from elanus.segment.formats.text_files import PlacedTexts, Texts
 from elanus.segment.interim_index import InterimHeads
-from elanus.segment.pk_index import find_rows, has_duplicates
+from elanus.segment.pk_index import Key, KeyBound, find_rows, has_duplicates, next_ranges
 from elanus.segment.reader import Visibility, filled_in, visible_rows
 from elanus.segment.vector_columns import searchable
 
@@ -216,6 +216,10 @@ class SealedSegment:
 
     def find(self, keys: Values) -> tuple[Rows, Rows]:
         return find_rows(self.keys, keys)
+
+    def rows_by_key(self, start: KeyBound | None, count: int) -> tuple[Rows, Key | None]:
+        (part,), last = next_ranges([self.keys], start, count)
+        return np.arange(part.start, part.stop), last
 
     def visible(self, visibility: Visibility, rows: Rows | None = None) -> Mask | None:
         if (

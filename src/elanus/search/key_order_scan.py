@@ -1,0 +1,70 @@
+"""Answers a query with a limit by scanning the primary key index from the query's cursor, and stopping early.
+
+A query iterator asks for each batch with the filter `... and key > cursor`. That filter is new every time, so masking
+the whole segment would make each batch cost as much as the segment is large. This scan examines the rows after the
+cursor in windows of growing size until it has enough. It gives up when the filter matches so rarely, or is answered by
+an index so cheaply, that masking the whole segment costs less.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import HIT_US, run_weighed
+from elanus.expr import Filter, effort, lower_bound
+from elanus.expr.binding.bound_tree import cost
+from elanus.model.columns import Rows
+from elanus.model.reads import ShardRead
+from elanus.search.masks import COMPARISON_US, Masking, matching_among
+from elanus.search.merging.reduce import key_ranks
+from elanus.segment.pk_index import Key, KeyBound, take_values
+from elanus.segment.reader import SegmentReader, Visibility
+
+WINDOW_GROWTH: Final = 2
+GATHER_COST: Final = 4
+"""How much more a row costs in a window, where it is gathered, than in a whole column."""
+
+
+def scans_in_key_order(read: ShardRead, filter_: Filter, key_id: int) -> bool:
+    """Return whether the read wants the first rows by key, from a cursor or without any filter."""
+    wants_first = read.limit > 0 and not read.count_only and not read.order and read.aggregation is None
+    return wants_first and filter_.sample is None and (filter_.root is None or lower_bound(filter_, key_id) is not None)
+
+
+async def first_matching_rows(
+    compute: Compute,
+    reader: SegmentReader,
+    filter_: Filter,
+    key_id: int,
+    limit: int,
+    visibility: Visibility,
+    masking: Masking,
+) -> Rows | None:
+    """Return, in ascending order, all visible matching rows of at least the first `limit` keys that have any.
+
+    Returns None if masking the whole segment is cheaper."""
+    row_cost = 1 if filter_.root is None else cost(filter_.root)
+    budget = (reader.row_count + effort(filter_, reader)) / (GATHER_COST * row_cost)
+    cursor = lower_bound(filter_, key_id)
+    start = None if cursor is None else KeyBound(*cursor)
+
+    def scan(start: KeyBound | None, count: int) -> tuple[Rows, int, Key | None]:
+        rows, last = reader.rows_by_key(start, count)
+        rows = matching_among(reader, rows, filter_, visibility, masking)
+        if not reader.may_repeat_keys:
+            return rows, len(rows), last
+        return rows, len(np.unique(key_ranks(take_values(reader.keys, rows)))), last
+
+    found, missing, count = list[Rows](), limit, limit
+    while (budget := budget - count) >= 0:
+        cost_us = count * (HIT_US + COMPARISON_US * row_cost)
+        rows, key_count, last = await run_weighed(compute, cost_us, scan, start, count)
+        found.append(rows)
+        missing -= key_count
+        if missing <= 0 or last is None:
+            return np.sort(np.concatenate(found))
+        start, count = KeyBound(last, is_inclusive=False), WINDOW_GROWTH * count
+    return None

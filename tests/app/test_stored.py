@@ -1,12 +1,14 @@
-"""Stores of released formats open whole.
+"""Stores and backups of released formats open whole.
 
-`stored/1.tar.gz` is a folder that `fill` filled, as it was when its server was killed: rows flushed, indexed, deleted
-and replaced, and others only in the log. `stored/backup-1.tar.gz` is a place with a backup of such a store.
+`stored/N.tar.gz` is the data directory of a server of format version N that was killed after `fill`: some rows are
+flushed, indexed, deleted and replaced, and others are only in the WAL. `stored/backup-N.tar.gz` holds a backup of such
+a store. Version 2 also has what `fill_version_2` adds.
 """
 
 from __future__ import annotations
 
 import shutil
+import time
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.servers import LocalServer, elanus
+from tests.wire.rest.rest_client import RestClient
 
 STORED = Path(__file__).parent / "stored"
 DELETED = {*range(0, 60, 6), 1, 2, 61}
@@ -61,35 +64,85 @@ def fill(client: MilvusClient) -> None:
     client.insert("plain", [{"id": 1, "vector": [1, 2], "x": "é 😀"}])
 
 
-def unpack(folder: Path) -> None:
-    shutil.unpack_archive(STORED / "1.tar.gz", folder)
+def text_row(key: int) -> dict[str, Any]:
+    return {"id": key, "body": f"text {key} " * 3000, "vector": [key, 0]}
 
 
-def write_today(folder: Path) -> None:
-    server = LocalServer(folder).wait_ready()
+def fill_version_2(address: str) -> None:
+    """Add a TEXT field, a snapshot that predates the last row, and a user with a role."""
+    rest = RestClient(address)
+    fields = [
+        {"fieldName": "id", "dataType": "Int64", "isPrimary": True},
+        {"fieldName": "body", "dataType": "Text"},
+        {"fieldName": "vector", "dataType": "FloatVector", "elementTypeParams": {"dim": 2}},
+    ]
+    index = [{"fieldName": "vector", "indexName": "vector", "metricType": "L2"}]
+    rest.data("collections/create", collectionName="texts", schema={"fields": fields}, indexParams=index)
+    rest.data("entities/insert", collectionName="texts", data=[text_row(0), text_row(1)])
+    rest.data("snapshots/create", collectionName="texts", snapshotName="two_rows")
+    rest.data("entities/insert", collectionName="texts", data=[text_row(2)])
+    rest.data("users/create", userName="reader", password="stored example")
+    rest.data("roles/create", roleName="readers")
+    rest.data(
+        "roles/grant_privilege_v2", roleName="readers", privilege="Query", collectionName="texts", dbName="default"
+    )
+    rest.data("users/grant_role", userName="reader", roleName="readers")
+
+
+def start(directory: Path, example: str) -> LocalServer:
+    """Start a server on a stored example, or on a new store into which a stored backup is restored."""
+    is_backup = example.startswith("backup")
+    shutil.unpack_archive(STORED / f"{example}.tar.gz", directory / ("backup" if is_backup else "store"))
+    server = LocalServer(directory / "store").wait_ready()
+    if (
+        is_backup
+        and (restored := elanus("restore", str(directory / "backup"), "--to", server.uri, "--access")).returncode
+    ):
+        server.kill()
+        pytest.fail(restored.stderr)
+    return server
+
+
+def start_on_a_new_store(directory: Path) -> LocalServer:
+    server = LocalServer(directory / "store").wait_ready()
     try:
         fill(MilvusClient(server.uri))
     finally:
         server.kill()
+    return LocalServer(directory / "store").wait_ready()
 
 
-def restore(folder: Path) -> None:
-    """A store into which the backup is brought."""
-    place = folder.parent / "place"
-    shutil.unpack_archive(STORED / "backup-1.tar.gz", place)
-    server = LocalServer(folder).wait_ready()
+@pytest.mark.slow
+@pytest.mark.parametrize("example", ["2", pytest.param("backup-2", marks=pytest.mark.extended)])
+def test_text_fields_snapshots_and_users_of_version_2_open(tmp_path: Path, example: str) -> None:
+    server = start(tmp_path, example)
     try:
-        restored = elanus("restore", str(place), "--to", server.uri)
-        assert restored.returncode == 0, restored.stderr
+        rest = RestClient(server.address)
+
+        def rows_of(name: str) -> list[dict[str, Any]]:
+            rest.data("collections/load", collectionName=name)
+            return rest.data("entities/query", collectionName=name, filter="id >= 0", outputFields=["*"])
+
+        assert rows_of("texts") == [text_row(key) for key in range(3)]
+        assert rest.data("users/describe", userName="reader") == ["readers"]
+        assert [grant["privilege"] for grant in rest.data("roles/describe", roleName="readers")] == ["Query"]
+        if example == "2":  # A backup does not include snapshots.
+            names = {"sourceCollectionName": "texts", "targetCollectionName": "restored"}
+            job = rest.data("snapshots/restore", snapshotName="two_rows", **names)
+            while rest.data("jobs/snapshot/describe", jobId=job["jobId"])["state"] == "RestoreSnapshotExecuting":
+                time.sleep(0.05)
+            assert rows_of("restored") == [text_row(0), text_row(1)]
     finally:
         server.kill()
 
 
-@pytest.mark.parametrize("write", [unpack, write_today, pytest.param(restore, marks=pytest.mark.extended)])
-def test_a_store_opens_with_all_that_was_acknowledged(tmp_path: Path, write: Any) -> None:
-    write(tmp_path / "store")
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "example", ["1", "2", "new", *(pytest.param(name, marks=pytest.mark.extended) for name in ("backup-1", "backup-2"))]
+)
+def test_a_store_opens_with_all_acknowledged_rows(tmp_path: Path, example: str) -> None:
     expected = [{**row(key), "word": "new"} if key in REPLACED else row(key) for key in range(90) if key not in DELETED]
-    server = LocalServer(tmp_path / "store").wait_ready()
+    server = start_on_a_new_store(tmp_path) if example == "new" else start(tmp_path, example)
     try:
         client = MilvusClient(server.uri)
         found = client.query("all", filter="", limit=100, output_fields=["*", "free"], consistency_level="Strong")

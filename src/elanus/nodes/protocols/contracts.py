@@ -1,14 +1,13 @@
-"""What each role offers to the others: a protocol for each role, and the values that its calls take and return.
+"""The RPC interfaces between roles: one protocol per role, and the structs that its calls take and return.
 
-`Frontend` is what a proxy offers to `wire/`. `Coordinator`, `Streaming`, `Query` and `Data` are the other roles.
-`ProxyCache` is what the coordinator calls at a proxy, `Process` what every process of a cluster answers.
+`Frontend` is the proxy's interface to `wire/`. `Coordinator`, `Streaming`, `Query` and `Data` are the other roles.
+`ProxyCache` is what the coordinator calls on a proxy, and `Process` is served by every cluster process.
 
-All roles can run in one process, or each in its own. So arguments and results are only what `nodes.codec` can turn into
-bytes: frozen structs, arrays, tuples, strings and numbers. A call means the same whether it stays in the process or
-not. Errors are `ElanusError`s, of which the class and the message arrive.
+The roles can share one process or each run in their own, and a call means the same either way. So arguments and results
+are limited to what `codec` can serialize: frozen structs, arrays, tuples, strings and numbers. Errors are
+`ElanusError`s, whose class and message reach the caller.
 
-The decorator above a call (`nodes.traits`) says whether it may be made again when its answer was lost. A call without
-one must not be.
+A call's decorator (`call_traits`) says whether it may be retried after a lost reply. An undecorated call must not be.
 """
 
 from __future__ import annotations
@@ -89,10 +88,12 @@ from elanus.quotas.storage import StoredSize
 __all__ = ["Found", "Hits", "SegmentRead", "ShardChange", "ShardRead", "VectorQuery"]
 
 
-# --- what a client-facing call offers -------------------------------------------------------------------------------
+# --- client-facing calls --------------------------------------------------------------------------------------------
 class Definitions(ImportJobs, SchemaChanges, Snapshots, Protocol):
-    """Calls about collections, partitions, indexes and other definitions. A proxy checks them and passes them on to the
-    coordinator unchanged."""
+    """DDL calls on collections, partitions, indexes and so on.
+
+    A proxy validates and forwards them to the coordinator.
+    """
 
     @repeatable
     async def create_collection(self, request: CreateCollectionRequest) -> None: ...
@@ -156,33 +157,35 @@ class Definitions(ImportJobs, SchemaChanges, Snapshots, Protocol):
     async def compaction_state(self, compaction_id: int) -> CompactionState: ...
     @reads
     async def compaction_tasks(self, request: CollectionRequest) -> CompactionState:
-        """Merges of a collection, whoever wanted them: how many are under way, and what was made lately."""
+        """Return the count of a collection's running merges, manual or automatic, and their recent results."""
         ...
 
     @reads
     async def policy(self) -> Policy:
-        """Who may do what, as of now."""
+        """Return the current RBAC policy."""
         ...
 
     async def change_policy(self, request: PolicyChange) -> None:
-        """Change something about it; every proxy goes by the new policy when this returns."""
+        """Change the RBAC policy. On return, every proxy enforces the new one."""
         ...
 
 
 class Restriction(msgspec.Struct, frozen=True):
-    """What everybody is refused now, with Milvus's name of it (`DenyToWrite`), and why."""
+    """A restriction on all clients: its Milvus name (such as `DenyToWrite`) and the reason."""
 
     state: str
     reason: str
 
 
 class Frontend(Definitions, Protocol):
-    """What a proxy offers to `wire/`: one method for each kind of request, whatever protocol it came by. A request that
-    is refused raises an `ElanusError`."""
+    """The proxy's interface to `wire/`: one method per request type, for both gRPC and REST.
+
+    A rejected request raises an `ElanusError`.
+    """
 
     @reads
     async def admit(self, quota: Quota, request: Any) -> None:
-        """Count a call of this class against its limits, before it is made. RateLimitError, DeniedError."""
+        """Charge a call against its quotas before running it. Raises RateLimitError or DeniedError."""
         ...
 
     @reads
@@ -200,7 +203,7 @@ class Frontend(Definitions, Protocol):
 
     async def create_user(self, request: NewUserRequest) -> None: ...
     async def update_user(self, request: PasswordRequest) -> None:
-        """Another password, or without any another description."""
+        """Change a user's password, or only the description if no password is given."""
         ...
 
     @call(Effect.MORE)
@@ -232,8 +235,7 @@ class Frontend(Definitions, Protocol):
 
 # --- coordinator ----------------------------------------------------------------------------------------------------
 class ShardPlace(msgspec.Struct, frozen=True):
-    """Where to find a shard: `node_id` owns its channel and takes writes and reads (0: no node does now); `followers`
-    are other nodes that serve reads."""
+    """A shard's location: `node_id` owns its channel (0: no owner now), and `followers` also serve reads."""
 
     vchannel: str
     pchannel: str
@@ -243,44 +245,48 @@ class ShardPlace(msgspec.Struct, frozen=True):
 
 DENIAL_PROPERTY: Final = "database.force.deny."
 DENIABLE: Final = ("reading", "writing", "ddl", "collectionDDL", "partitionDDL", "index", "flush", "compaction")
-"""What a database's property of this prefix can deny; `ddl` is all that follow it."""
+"""The operations that a `DENIAL_PROPERTY` can deny. `ddl` covers all entries after it."""
 
 
 def denials(properties: Mapping[str, str]) -> tuple[str, ...]:
-    """Which of them the properties of a database deny."""
+    """Return the entries of `DENIABLE` that a database's properties deny."""
     return tuple(what for what in DENIABLE if properties.get(DENIAL_PROPERTY + what, "").lower() == "true")
 
 
 class CollectionView(msgspec.Struct, frozen=True, kw_only=True):
-    """All that a proxy needs to know about a collection. It keeps this until the coordinator tells it to forget it."""
+    """Everything a proxy needs to know about a collection, cached until the coordinator invalidates it."""
 
     description: CollectionReply
     shards: tuple[ShardPlace, ...]
     indexes: tuple[IndexDefinition, ...]
     loaded_partition_ids: tuple[int, ...] | None = None
-    """None: not loaded. Partitions created after a whole load belong to it."""
+    """None if not loaded. A fully loaded collection includes partitions created later."""
     loaded_field_ids: tuple[int, ...] = ()
-    """Where only some fields are loaded."""
+    """The loaded fields, or empty if all are loaded."""
     denied: tuple[str, ...] = ()
     """Which of `DENIABLE` the database denies."""
     replica_count: int = 0
 
 
 class Range(msgspec.Struct, frozen=True):
-    """Integers first <= n < end."""
+    """The integers n with first <= n < end."""
 
     first: int
     end: int
 
 
 UNHEARD_S_MAX: Final = 25.0
-"""So long after it last asked the coordinator, a proxy goes by the rights that it knows; then it refuses everybody.
-Longer than it takes to replace a coordinator, and how long the answer to a revocation may have to wait."""
+"""How long a proxy trusts its RBAC policy after the last refresh; afterwards it rejects every call.
+
+It exceeds the coordinator's failover time, and bounds how long a revocation may block.
+"""
 
 
 class Coordinator(Definitions, BackupKeeping, Protocol):
-    """The coordinator: changes definitions, hands out ids and timestamps, and decides which node serves what. One is
-    active at a time; the others refuse every call."""
+    """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
+
+    One is active at a time; standbys reject every call.
+    """
 
     @call(Effect.NOTHING, has_substitute=True)
     async def describe(self, request: CollectionRequest) -> CollectionView: ...
@@ -290,24 +296,28 @@ class Coordinator(Definitions, BackupKeeping, Protocol):
     async def allocate_ids(self, count: int) -> Range: ...
     @repeatable
     async def allocate_timestamps(self) -> Range:
-        """Timestamps that the owner of a channel may give to records, from now to a little ahead. The coordinator has
-        stored a bound above them, and gives out only higher ones after a restart."""
+        """Return a window of timestamps, from now to slightly ahead, that a channel owner may assign to records.
+
+        The coordinator has stored a bound above the window, so it issues only higher timestamps after a restart.
+        """
         ...
 
     @reads
     async def lend_policy(self, node_id: int, known_version: int) -> Policy | None:
-        """`policy`, if it is newer than the one that the proxy of that id knows. The proxy may go by what it knows then
-        for `UNHEARD_S_MAX` from when it asked."""
+        """Return the policy if it is newer than the proxy's `known_version`, else None.
+
+        Either way, the proxy may trust its policy for `UNHEARD_S_MAX` from when it sent the call.
+        """
         ...
 
     @repeatable
     async def set_first_password(self, password_hash: str) -> None:
-        """Give `root` this password if nothing was ever said about access control here."""
+        """Set the password of `root` if this store has no RBAC policy yet."""
         ...
 
     @repeatable
     async def report_failed(self, pchannel: str, term: int) -> None:
-        """Its owner can no longer append to the channel's log: it is assigned again, under a new term."""
+        """Report that the owner can no longer append to the channel's WAL, so it is reassigned under a new term."""
         ...
 
     @call(Effect.SAME, lasts=True)
@@ -326,11 +336,11 @@ class Coordinator(Definitions, BackupKeeping, Protocol):
 
 # --- streaming node -------------------------------------------------------------------------------------------------
 class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
-    """One request's part for one shard, one log record.
+    """One shard's part of a write request, stored as one WAL record.
 
-    Insert: `batch` with `partition_ids` (rows,) int64. Delete: `delete_keys`, in `delete_partition_id` only or in all
-    (0). Upsert: both, the deletes taking effect just before the inserts. `guard_timestamp` is the timestamp a partial
-    upsert read at: refused (`WriteConflictError`) when one of its keys was written since.
+    Insert: `batch` with `partition_ids`, int64 of shape (rows,). Delete: `delete_keys`, in `delete_partition_id` or in
+    all partitions (0). Upsert: both, with the deletes taking effect just before the inserts. `guard_timestamp` is a
+    partial upsert's read timestamp: the write fails with `WriteConflictError` if one of its keys was written since.
     """
 
     vchannel: str
@@ -350,8 +360,7 @@ class WriteReply(msgspec.Struct, frozen=True):
 
 
 class FlushReply(msgspec.Struct, frozen=True):
-    """All records up to `position`, whose timestamps are at most `timestamp`, are being sealed or are sealed already;
-    `is_sealing`: some are not yet."""
+    """All records up to `position`, with timestamps up to `timestamp`, are sealed, or being sealed if `is_sealing`."""
 
     timestamp: int
     position: Position
@@ -359,9 +368,11 @@ class FlushReply(msgspec.Struct, frozen=True):
 
 
 class ShardTarget(msgspec.Struct, frozen=True, kw_only=True):
-    """What a streaming node is to serve of a shard: the sealed segments of `manifest`, and which nodes have them
-    loaded. `loaded` False: serve nothing, release what is held. `ready` False: it will be served, so let reads wait.
-    `locations`: by segment, the node of each replica. `coordinator_term`: of the one who commands."""
+    """Tells a delegator which sealed segments of a shard to serve (`manifest`) and where they are loaded.
+
+    If `loaded` is False, serve nothing and release what is held. If `ready` is False, loading is in progress and reads
+    should wait. `locations`: each segment's node per replica. `coordinator_term`: the sender's term.
+    """
 
     manifest: Manifest
     loaded: bool
@@ -374,9 +385,12 @@ class ShardTarget(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """How a shard is at the node that serves it. `row_counts`: growing rows by partition, deletes not subtracted.
-    `served_version`: manifest version of the view now served (-1 none); `pinned_version`: oldest still read.
-    `is_sealing`: something that was told to be sealed is not yet."""
+    """A shard's state on a node that serves it.
+
+    `row_counts`: growing rows by partition, not counting deletes. `served_version`: the manifest version of the current
+    view (-1: none). `pinned_version`: the oldest version that reads still use. `is_sealing`: a requested flush is
+    unfinished.
+    """
 
     vchannel: str
     manifest_version: int
@@ -391,12 +405,15 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Streaming(MomentSharing, ShardReading, Protocol):
-    """A streaming node. It owns pchannels: it alone appends to their logs. It is the delegator of their shards: reads
-    of a shard go to it, and it asks query nodes for the sealed segments."""
+    """A streaming node.
+
+    It is the only writer of the WALs of the pchannels that it owns. It is also their shards' delegator: reads of a
+    shard go to it, and it calls query nodes for the sealed segments.
+    """
 
     @call(Effect.SAME, lasts=True)
     async def assign(self, pchannel: str, term: int) -> None:
-        """Become the channel's owner in `term`: open the log and replay it. Idempotent; lower terms are refused."""
+        """Become the channel's owner in `term`: open the WAL and replay it. Idempotent; lower terms are rejected."""
         ...
 
     @repeatable
@@ -406,29 +423,30 @@ class Streaming(MomentSharing, ShardReading, Protocol):
 
     @call(Effect.SAME, lasts=True)
     async def follow(self, pchannel: str, coordinator_term: int) -> None:
-        """Read the channel's log and serve its shards without owning it; returns when it has caught up. Idempotent; an
-        owner goes on owning. UnsupportedError where the log cannot be shared."""
+        """Tail the channel's WAL and serve reads of its shards as a follower. Returns once caught up.
+
+        Idempotent, and a no-op on the owner. Raises UnsupportedError if the WAL cannot be shared.
+        """
         ...
 
     @repeatable
     async def unfollow(self, pchannel: str, coordinator_term: int) -> None:
-        """Follow it no longer. An owner goes on owning."""
+        """Stop following the channel. A no-op on the owner."""
         ...
 
     @call(Effect.SAME, lasts=True)
     async def apply_change(self, change: ShardChange, coordinator_term: int) -> Position:
-        """Log a DDL record and apply it. FencedError when a coordinator of a higher term was heard."""
+        """Log a DDL record and apply it. Raises FencedError if a higher coordinator term was seen."""
         ...
 
     @call(Effect.SAME, lasts=True)
     async def log_definition(self, definition: Definition, coordinator_term: int) -> None:
-        """Log a change of the catalog, which the owner keeps until a snapshot knows it. FencedError as above."""
+        """Log a catalog change, retained until a checkpoint covers it. Raises FencedError like `apply_change`."""
         ...
 
     @call(Effect.MORE)
     async def write(self, write: ShardWrite) -> WriteReply:
-        """When it returns, the write is durable and reads find it. It must not be sent again after an
-        OutcomeUnknownError: it may have been done."""
+        """Write durably; the rows are readable on return. Never resend after OutcomeUnknownError: it may be applied."""
         ...
 
     @repeatable
@@ -446,7 +464,7 @@ class Streaming(MomentSharing, ShardReading, Protocol):
 
     @reads
     async def shortage(self) -> str:
-        """Why the node takes no write now, as a client is told; empty when it does."""
+        """Return the client-facing reason why the node rejects writes now, or an empty string."""
         ...
 
     @reads
@@ -456,18 +474,20 @@ class Streaming(MomentSharing, ShardReading, Protocol):
 
     @reads
     async def ping(self) -> tuple[str, ...]:
-        """The channels that the node owns, those included whose log has to be opened again before they take writes."""
+        """Return the channels that the node owns, including those whose WAL must be reopened before taking writes."""
         ...
 
 
 # --- query node -----------------------------------------------------------------------------------------------------
 class SegmentLoad(msgspec.Struct, frozen=True, kw_only=True):
-    """Load the segments of `manifest`, or bring loaded ones up to date with its indexes and deletes. `manifest` is that
-    of the shard, cut down to these segments; its delete files count above each segment's `deletes_through`.
-    `in_memory`: ids of indexes, and `in_memory_fields`: fields whose vectors are to be read into memory instead of
-    being mapped. `metrics`: by vector field that is to have an index, that by which it is searched until there is one.
-    `field_warmup` and `index_warmup`: by id, when files come near, where they may be away; `model.index.Warmup`.
-    `coordinator_term` 0: sent by a delegator."""
+    """Load the segments of `manifest`, or update loaded ones with its indexes and deletes.
+
+    `manifest` is the shard's, reduced to these segments; its delete files apply above each segment's `deletes_through`.
+    `in_memory` (index ids) and `in_memory_fields` (vector field ids) are read into memory instead of being
+    memory-mapped. `metrics`: the metric for searching each vector field until its index is built. `field_warmup` and
+    `index_warmup`: by id, when evictable files are fetched into the cache (`model.index.Warmup`). `coordinator_term` is
+    0 if a delegator sends this.
+    """
 
     schema: CollectionSchema
     manifest: Manifest
@@ -482,7 +502,7 @@ class SegmentLoad(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
-    """Deletes of a shard with after < position <= through, by position, in arrays of one length. Partition 0: all."""
+    """A shard's deletes with after < position <= through, as parallel arrays in WAL order. Partition 0 means all."""
 
     vchannel: str
     after: Position
@@ -493,8 +513,11 @@ class DeleteRange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Segments a query node holds: id to the deletes position applied; index ids and `size_bytes` by segment;
-    the memory that these take by `segment.footprint`, and how much there may be."""
+    """The segments on a query node and its memory use.
+
+    By segment id: the WAL position of the applied deletes, the index ids and the size in bytes. `memory_bytes` is
+    estimated by `segment.memory_estimate`.
+    """
 
     segments: dict[int, Position]
     indexes: dict[int, tuple[int, ...]]
@@ -504,11 +527,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Query(SegmentReading, Protocol):
-    """A query node: sealed segments, mapped from files."""
+    """A query node: serves memory-mapped sealed segments."""
 
     @call(Effect.SAME, lasts=True)
     async def load(self, load: SegmentLoad) -> None:
-        """All of the segments; after an error, perhaps some of them. Idempotent."""
+        """Load all the segments. Idempotent; after an error some of them may be loaded."""
         ...
 
     @repeatable
@@ -540,9 +563,11 @@ class BuildTask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
-    """Merge `inputs` (of one partition) as they stand in `manifest` into as many new segments as there are `output_ids`
-    (or fewer, of fewer rows), folding in the manifest's deletes and purging rows deleted before `purge_before`,
-    written before `expire_before` or gone by `expiry`; dealt out by field `clustered_by` (0: the key), or `cells`."""
+    """Merge `inputs`, segments of one partition in `manifest`, into at most one segment per entry of `output_ids`.
+
+    Applies the manifest's deletes, and purges rows deleted before `purge_before`, written before `expire_before`, or
+    expired by `expiry`. Rows are range-partitioned by field `clustered_by` (0: the primary key), or by `cells`.
+    """
 
     collection_id: int
     manifest: Manifest
@@ -558,27 +583,27 @@ class CompactTask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Data(ImportTasks, Protocol):
-    """A data node: stateless, runs one long and one short task at a time per slot, writes new files only."""
+    """A data node: stateless, runs one long and one short task at a time per slot, and only writes new files."""
 
     @call(Effect.SAME, lasts=True)
     async def build(self, task: BuildTask) -> IndexFile: ...
     @call(Effect.SAME, lasts=True)
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
-        """The new segments; none when no row survives."""
+        """Run a compaction and return the new segments; none if no row survives."""
         ...
 
 
 # --- proxy, as the coordinator sees it ------------------------------------------------------------------------------
 WHOLE_LIMIT: Final = 1_000_000
-"""Parts of a limit are counted in millionths."""
+"""Shares of a rate limit are counted in millionths."""
 
 
 class ProxyCache(Protocol):
-    """Keeps what a proxy has in memory up to date. The coordinator waits for all before it answers a change."""
+    """Keeps a proxy's caches current. The coordinator waits for all proxies before it acknowledges a change."""
 
     @repeatable
     async def invalidate(self, collection_id: int) -> None:
-        """Forget what is cached about the collection (0: everything)."""
+        """Evict the collection from the cache (0: all collections)."""
         ...
 
     @repeatable
@@ -588,16 +613,21 @@ class ProxyCache(Protocol):
 
     @repeatable
     async def allot(self, part: int, grows: bool) -> int:
-        """From now on, give out this part of every limit, of `WHOLE_LIMIT`; unless it `grows`, no more than so far.
-        The part that it has come to."""
+        """Set this proxy's share of every rate limit to `part`/`WHOLE_LIMIT`, and return the resulting share.
+
+        Unless `grows` is set, the share can only shrink.
+        """
         ...
 
 
 # --- every process of a cluster -------------------------------------------------------------------------------------
 class ProcessStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """How a process of a cluster is. `client_address`: where Milvus clients reach it, of a proxy. `fault`: why it
-    cannot serve now; empty when it can. `certificates`: when they end, in milliseconds since 1970, by the setting that
-    names the file. `lets_everybody_in`: of a proxy that other machines reach, and that asks nobody who they are."""
+    """The status of a cluster process.
+
+    `client_address`: where clients reach a proxy. `fault`: why it cannot serve, or empty. `certificates`: expiry times
+    in Unix milliseconds, keyed by the setting that names the file. `lets_everybody_in`: it is a proxy that is reachable
+    from other machines without authentication.
+    """
 
     role: str
     version: str
@@ -613,7 +643,7 @@ class ProcessStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Process(Protocol):
-    """What every process of a cluster offers beside its role."""
+    """The interface that every cluster process serves in addition to its role's."""
 
     @reads
     async def process_status(self) -> ProcessStatus: ...

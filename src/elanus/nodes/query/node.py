@@ -1,13 +1,16 @@
 """The query node.
 
-Owns: which sealed segments are loaded here, which of their files are near (`segment.file_cache`), and for each segment
-the position through which deletes are applied. Stateless: everything comes from the object store and from delegators,
-and losing it loses nothing.
+It tracks which sealed segments are loaded, which of their files are resident (`segment.file_cache`), and the WAL
+position through which each segment's deletes are applied. It has no durable state: everything comes from the object
+store and the delegators.
 
-Invariants: a segment is listed only when its keys are in memory and it has the deletes of the manifest it was loaded
-with; each of its files is verified before it is read; a range of deletes is applied to a segment only if it begins at
-or below that segment's position (a later range would leave a gap); a read is answered only if every segment it names is
-listed and has reached the position it names. All state changes happen between awaits, on the event loop.
+Invariants:
+
+- A segment is listed only once its keys are in memory and it has the deletes of the manifest it was loaded with.
+- Each file is verified before it is read.
+- A range of deletes is applied only if it starts at or below the segment's position; a later one would leave a gap.
+- A read is served only if every segment it names is listed and has reached the read's position.
+- All state changes happen on the event loop, between awaits.
 """
 
 from __future__ import annotations
@@ -64,20 +67,20 @@ from elanus.segment.sealed import BuiltScalar, SealedSegment
 R = TypeVar("R")
 
 LOADS_AT_ONCE: Final = 4
-"""Segments that are opened side by side: their files come over the network."""
+"""Segments opened concurrently, since their files come over the network."""
 READS_AT_ONCE: Final = 4
-"""Segments that are read side by side where files may be away, of all requests. A request alone reads one more."""
+"""Segments read concurrently, across all requests, when files may be evicted. A lone request reads one more."""
 MISSES_MIN: Final = 2
-"""An index whose file was waited for so often gets codes, so that nobody waits any more."""
+"""After this many cache misses on an index file, the field gets quantized vectors so that searches stop waiting."""
 IMPROVE_S: Final = 1.0
 DECODED_SHARE: Final = 4
-"""One part in so many of the process's memory is for what reads decode."""
+"""Decoded columns may use the process's memory divided by this."""
 IN_MEMORY_SHARE: Final = 2
-"""One part in so many is for files that are wanted in memory; more of them are mapped all the same."""
+"""Files read into memory may use the process's memory divided by this; further ones are memory-mapped anyway."""
 
 
 class QueryNode:
-    """See the module's head; implements `contracts.Query`."""
+    """Implements `contracts.Query`."""
 
     def __init__(
         self,
@@ -89,9 +92,11 @@ class QueryNode:
         interim_indexes: bool = True,
         process_bytes_max: int = 0,
     ) -> None:
-        """`memory_bytes_max` is what `status` tells of this node, 0 for no limit; who places segments minds it.
-        `interim_indexes`: whether large segments get some until theirs are built. `process_bytes_max`: memory that this
-        process may use; 0 where nobody knows."""
+        """`memory_bytes_max` is the limit that `status` reports for segment placement (0: none).
+
+        `interim_indexes`: whether large segments get interim indexes until their own are built. `process_bytes_max`:
+        the process's memory limit, or 0 if unknown.
+        """
         self._memory_bytes_max = memory_bytes_max
         self._has_interims = interim_indexes
         self._runtime = runtime
@@ -100,13 +105,13 @@ class QueryNode:
         self._segments: dict[int, SealedSegment] = {}
         self._files: dict[int, ShelvedFiles] = {}
         self._loading: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
-        """By segment, for as long as a load has it or waits for it."""
+        """Per-segment locks, which exist only while a load holds or awaits them."""
         self._file_cache = FileCache(runtime, objects)
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
         self._process_bytes_max = process_bytes_max
         self._lanes = Lanes(READS_AT_ONCE)
         self._repeated: WeakSet[SegmentsAgain] = WeakSet()
-        """Searches that may come again; they hold on to segments and indexes no longer than this node does."""
+        """Prepared searches, which must release segments and indexes when this node does."""
         self._improving: Job | None = None
         self._improved_s = 0.0
         self._terms = HighestTerm()
@@ -114,7 +119,7 @@ class QueryNode:
 
     @property
     def held(self) -> tuple[int, ...]:
-        """Ids of the segments held here, sorted."""
+        """The sorted ids of the loaded segments."""
         return tuple(sorted(self._segments))
 
     # --- loading ----------------------------------------------------------------------------------------------------
@@ -169,8 +174,10 @@ class QueryNode:
     def _due(
         self, files: ShelvedFiles, entry: SegmentEntry, load: SegmentLoad, when: Warmup
     ) -> Sequence[NearFile[Any]]:
-        """The files that are to come then. Where none ever leaves, all come at once but those of texts: they wait until
-        somebody asks for them."""
+        """Return the files to fetch at this warmup stage.
+
+        Without a cache limit, all are fetched synchronously except text files, which are fetched on demand.
+        """
         if not self._file_cache.is_limited:
             texts = set(entry.text_files)
             return [file for file in files.all if file.ref not in texts] if when is Warmup.SYNC else ()
@@ -180,15 +187,14 @@ class QueryNode:
     async def _load_indexes(
         self, segment: SealedSegment, files: ShelvedFiles, entry: SegmentEntry, load: SegmentLoad
     ) -> None:
-        """Put the entry's indexes in the place of those that the segment has. Until they are near, as far as there is
-        room, the others answer."""
+        """Replace the segment's indexes with the entry's. The old ones serve until the new ones are warmed up."""
         index_ids = tuple(sorted(one.index_id for one in entry.indexes))
         has_same = entry.indexes == segment.entry.indexes and entry.data_files == segment.entry.data_files
         if index_ids == segment.index_ids and has_same:
             return
         known = {file.ref: file for file in files.all}
         readable = [one for one in entry.indexes if is_readable(one)]
-        # The rows are scanned for the others until the coordinator has had them built again.
+        # Fields with an unreadable index are scanned until the coordinator has it rebuilt.
         opened = [
             (one, known.get(one.file) or self._index_file(files, one, one.index_id in load.in_memory))
             for one in readable
@@ -204,13 +210,16 @@ class QueryNode:
         files.drop([file for file in files.all if file.ref not in wanted])
 
     def _index_file(self, files: ShelvedFiles, index: IndexFile, in_memory: bool) -> NearFile[Any]:
-        """`in_memory`: copied into memory of this process, all but what is read piece by piece."""
+        """Register an index file.
+
+        `in_memory` copies it into process memory, except the parts read from disk on demand.
+        """
         kind, run_io = index.resolved_type, self._runtime.compute.run_io
         is_on_disk = not is_scalar(kind) and lives_on_disk(kind)
         in_memory = in_memory and (is_on_disk or self._has_memory(index.file))
 
         async def opened(data: memoryview) -> VectorIndex | ScalarIndex:
-            # Off the event loop: the first one loads a library.
+            # Off the event loop, because the first call imports a library.
             if is_on_disk:
                 local = await open_local(self._runtime, self._objects, index.file)
                 return await run_io(load_index, data, local, in_memory)
@@ -220,14 +229,16 @@ class QueryNode:
         return files.add(index.file, opened, stays=in_memory and not is_on_disk)
 
     def _has_memory(self, file: FileRef | None) -> bool:
-        """Whether the file can be read into memory beside those that are."""
+        """Return whether the file fits in the budget for files read into memory."""
         held = sum(one.size_bytes for files in self._files.values() for one in files.all if one.stays)
         wanted = held + (0 if file is None else file.size_bytes)
         return not self._process_bytes_max or wanted <= self._process_bytes_max // IN_MEMORY_SHARE
 
     async def _index_meanwhile(self, segment: SealedSegment, files: ShelvedFiles, metrics: Mapping[int, str]) -> None:
-        """Give large fields an interim index until there is theirs. Until this returns, those of the growing rows or of
-        the segments that this one replaces answer. Where the file of an index has no room, codes stand for it."""
+        """Give large unindexed fields an interim index, and fields whose index is not resident quantized vectors.
+
+        Until this returns, the growing rows or the segments that this one replaces serve the searches.
+        """
         for field_id, metric in metrics.items():
             built = segment.indexes.get(field_id)
             if built is not None and not self._file_cache.is_limited:
@@ -249,8 +260,10 @@ class QueryNode:
             segment.interim.end(field_id, head)
 
     async def _code(self, segment: SealedSegment, files: ShelvedFiles, field_id: int, metric: Metric) -> None:
-        """Let a dense field be searched while its index and its vectors are away: codes of all rows say which few are
-        to be read. Needs all of the vectors once."""
+        """Quantize a dense field so that it can be searched while its index and vectors are not resident.
+
+        The quantized vectors select the few rows to fetch. Building them reads all vectors once.
+        """
         may_help = segment.interim.has(field_id) or not segment.interim.is_settled(field_id)
         if field_id in segment.entry.vectors and may_help and not segment.can_do_without(field_id):
             await files.read(partial(self._build_codes, segment, field_id, metric))
@@ -264,7 +277,7 @@ class QueryNode:
             segment.interim.end(field_id, head)
 
     async def _improve(self) -> None:
-        """Codes for what is waited for again and again, and files near that are asked for more than others."""
+        """Quantize fields with repeated cache misses, and make the most requested files resident."""
         done_without = []
         for segment_id, segment in list(self._segments.items()):
             for index in segment.entry.indexes:
@@ -280,14 +293,14 @@ class QueryNode:
             pass
 
     def _improve_soon(self) -> None:
-        """After a read: in the background, one at a time, with a pause. What fails is tried again after a later one."""
+        """Start `_improve` in the background after a read, rate-limited. Failures are retried after a later read."""
         now_s = self._runtime.clock.monotonic_s()
         if now_s - self._improved_s >= IMPROVE_S and (self._improving is None or self._improving.done()):
             self._improved_s = now_s
             self._improving = self._runtime.tasks.spawn(self._try(self._improve), name="files of segments")
 
     async def _try(self, work: Callable[[], Awaitable[None]]) -> None:
-        """What nobody waits for, and does without if the store has trouble or no thread has room."""
+        """Run optional background work, giving up if the store fails or the thread pools are full."""
         # A read that needs a damaged file reports it.
         with suppress(CorruptedError, UnforeseenError), if_possible(), contained(self._runtime.tasks, "prefetching"):
             await work()
@@ -341,7 +354,7 @@ class QueryNode:
         assert vector is not None
         if not self._may_be_away(read):
             return (await self._answers(read, self._execution.search))[0]
-        # What a chain makes of a node's hits, it makes of those of all segments together.
+        # A node-level function chain must run once, on the merged hits of all segments.
         before = replace(read.read, vector=replace(vector, node_chain=None))
         parts = await self._answers(replace(read, read=before), self._execution.search)
         return await run_weighed(self._runtime.compute, merging_us(parts), merged_on_node, parts, vector)
@@ -362,7 +375,9 @@ class QueryNode:
         read: SegmentRead,
         answer: Callable[[Sequence[SealedSegment], ShardRead, CollectionSchema, Visibility], Awaitable[R]],
     ) -> Sequence[R]:
-        """One of all segments, or one of each where files may be away: then few segments need to be near at a time."""
+        """Return one result for all segments, or one per segment if files may be evicted, so that few are pinned at
+        once.
+        """
         segments, visibility = self._ready(read), _visibility(read)
         schema = segments[0].schema
 
@@ -373,7 +388,7 @@ class QueryNode:
             try:
                 return await files.read(lambda: answer([segment], read.read, schema, visibility))
             except ObjectNotFoundError as error:
-                # Its file is gone from the store: the segment was released when others had replaced it.
+                # The file is gone from the store: the segment was replaced and released.
                 raise SegmentNotFoundError(segment.entry.segment_id, prefix=error.message) from error
             finally:
                 self._note_decoded(segment)
@@ -388,7 +403,7 @@ class QueryNode:
         return [found]
 
     def repeat(self, read: SegmentRead) -> SegmentRepeat | None:
-        """See `nodes.repeats`."""
+        """Prepare a search of sealed segments (`protocols.prepared_search`)."""
         segments = tuple(self._segments[one] for one in read.segment_ids if one in self._segments)
         is_held = len(segments) == len(read.segment_ids) and _know_schema(segments, read)
         if not is_held or self._may_be_away(read):
@@ -410,7 +425,7 @@ class QueryNode:
         return plan
 
     def _noted(self, search: Ready, segments: Sequence[SealedSegment]) -> Hits | None:
-        """What it finds; it may have decoded something of the segments."""
+        """Run the search and account for any columns that it decoded."""
         hits = search()
         for segment in segments:
             self._decoded.note(segment)
@@ -421,12 +436,12 @@ class QueryNode:
             again.let_go(segment)
 
     def _may_be_away(self, read: SegmentRead) -> bool:
-        """Whether a file that the read asks for may have to be brought first: any where files leave, else texts."""
+        """Return whether the read may have to fetch a file first: any file with a cache limit, otherwise text files."""
         held = (self._segments.get(segment_id) for segment_id in read.segment_ids)
         return self._file_cache.is_limited or any(segment is not None and segment.entry.texts for segment in held)
 
     def _note_decoded(self, segment: SealedSegment) -> None:
-        """It was read, and may have been released meanwhile."""
+        """Account for a segment's decoded columns after a read, unless it was released meanwhile."""
         if self._segments.get(segment.entry.segment_id) is segment:
             self._decoded.note(segment)
 
@@ -442,7 +457,7 @@ class QueryNode:
             if segment.schema.version < read.schema_version:
                 raise DeletesBehindError(f"segment {segment_id} has schema version {segment.schema.version}")
             if segment.schema.version > read.schema_version:
-                # Names may mean other fields here.
+                # The read's field names may refer to other fields in this schema.
                 raise SchemaChangedError(segment.schema.name)
             segments.append(segment)
         return segments
@@ -458,12 +473,12 @@ class QueryNode:
 
 
 def _know_schema(segments: Sequence[SealedSegment], read: SegmentRead) -> bool:
-    """Whether names mean in all of them what they do in the read."""
+    """Return whether all segments have the read's schema version."""
     return all(segment.schema.version == read.schema_version for segment in segments)
 
 
 def _catches_up(segment: SealedSegment, deletes: RecentDeletes, loop_time: LoopTime) -> bool:
-    """Whether the segment has all these deletes now; not where some are in files, or too many for the event loop."""
+    """Apply the missing deletes. Return False if some are only in files, or are too many for the event loop."""
     reached = segment.deletes_through
     if reached >= deletes.through:
         return True
@@ -475,7 +490,7 @@ def _catches_up(segment: SealedSegment, deletes: RecentDeletes, loop_time: LoopT
 
 
 def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]:
-    """When each file of the segment is to come. All scalar fields but those of texts share one."""
+    """Return the warmup policy of each of the segment's files. Scalar fields, except texts, share one file."""
     sharing = (field for field in load.schema.fields if not field.data_type.is_vector)
     scalars = [field.field_id for field in sharing if field.field_id not in entry.texts]
     soonest = min((load.field_warmup.get(one, Warmup.SYNC) for one in scalars), key=list(Warmup).index)
@@ -487,7 +502,7 @@ def _warmups(entry: SegmentEntry, load: SegmentLoad) -> Mapping[FileRef, Warmup]
 
 
 async def _apply_deletes(segment: SealedSegment, columns: Deletes, deletes: DeleteRange) -> None:
-    """Unless there would be a gap before them, or others came first."""
+    """Apply the deletes, unless they would leave a gap or are already applied."""
     if deletes.after <= segment.deletes_through < deletes.through:
         segment.apply_deletes(columns, deletes.through)
 

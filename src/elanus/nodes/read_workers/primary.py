@@ -1,16 +1,15 @@
-"""The mirrors of a store, as its owner sees them. `origin` says what a mirror is.
+"""The primary process's side of read workers (see `protocol`).
 
-The coordinator knows nothing of mirrors but their proxies. What it tells the owner's streaming node and query node is
-noted on the way (`border`), and a task for each mirror brings that up to the same state, shard by shard: segments are
-loaded, then the shard is served from them, then what is not needed any more is released.
+The coordinator knows only the workers' proxies. Its commands to the primary's streaming node and query node are
+recorded in passing (`border`), and one task per worker replicates that state shard by shard: load the segments, serve
+the shard from them, then release what is no longer needed.
 
-ReadWorkers may lag, since what they serve is whole: a manifest and all rows above it; and what they do not serve yet,
-they ask the owner for. Only where other partitions are to be served than before, whoever asked for that waits for them.
-A mirror that does not answer, or takes too long, is given up: it hears so with its next question, ends, and comes back
-as a new one.
+Workers may lag, because what they serve is always complete (a manifest and all rows after it), and they forward reads
+of shards that they do not serve yet to the primary. Only a change in the loaded partitions waits for them. A worker
+that is unresponsive or too slow is evicted: it learns this from its next call, exits, and rejoins as a new worker.
 
-A mirror that follows a channel also has the growing rows of collections that are not loaded. It is told when they are
-sealed, so that it can let go of them.
+A worker that follows a channel also holds the growing rows of collections that are not loaded. It is notified when they
+are sealed, so that it can free them.
 """
 
 from __future__ import annotations
@@ -50,12 +49,12 @@ T = TypeVar("T")
 ASK_S: Final = 2.0
 AGAIN_S: Final = 0.2
 WAIT_S_MAX: Final = 30.0
-"""How long whoever loads or releases a collection may have to wait for mirrors."""
+"""How long a load or release waits for a worker."""
 
 
 @dataclass(slots=True)
 class _Shard:
-    """What the owner serves of a shard, and how each of its segments was loaded."""
+    """A shard's target and the load command for each of its segments."""
 
     target: ShardTarget | None = None
     loads: dict[int, SegmentLoad] = field(default_factory=dict)
@@ -67,7 +66,7 @@ class _Shard:
 
 @dataclass(slots=True)
 class _ReadWorker:
-    """A mirror, and what it has by now. `due`: shards to look at; `current`: the one that is being looked at."""
+    """A worker and its replicated state. `due`: shards to synchronize. `current`: the one being synchronized."""
 
     number: int
     streaming: Streaming
@@ -81,7 +80,7 @@ class _ReadWorker:
     job: Job | None = None
     metrics: bytes = b""
     turned: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set, and replaced, whenever anything of this has changed."""
+    """Set and replaced on every change to this state."""
 
     def turn(self) -> None:
         turned, self.turned = self.turned, asyncio.Event()
@@ -92,14 +91,14 @@ class _ReadWorker:
         self.turn()
 
     def serves_otherwise(self, target: ShardTarget) -> bool:
-        """Whether it serves other partitions of the shard than the target says."""
+        """Return whether the worker serves different partitions of the shard than `target` specifies."""
         shard = self.shards.get(target.manifest.vchannel)
         told = None if shard is None else shard.target
         return told is not None and told.loaded and told.partition_ids != target.partition_ids
 
 
 class ReadWorkers:
-    """See the module's head; implements `origin.Origin`. Besides its own roles the owner has one query node."""
+    """Replicates the primary's serving state, from its single query node, to workers. Implements `protocol.Origin`."""
 
     def __init__(
         self, runtime: Runtime, events: Events, manifests: Manifests, log: FedLog, transport: Transport
@@ -112,22 +111,22 @@ class ReadWorkers:
         self._transport = transport
         self._shards: dict[str, _Shard] = {}
         self._vchannels: dict[int, str] = {}
-        """By segment."""
+        """Each segment's vchannel."""
         self._mirrors: dict[str, _ReadWorker] = {}
         self._count = 0
         self._peers = Peers()
         self._controls_access = False
 
     def start(self, peers: Peers, *, controls_access: bool) -> None:
-        """Let mirrors join; their proxies are added to the coordinator's peers."""
+        """Start accepting workers, whose proxies are added to the coordinator's peers."""
         self._peers = peers
         self._controls_access = controls_access
         self._runtime.tasks.spawn(self._follow_pointers(), name="sealed rows of mirrors")
         Loop(self._runtime, "metrics of mirrors", self._ask, Pace(ASK_S), self._events).start()
 
-    # --- what the coordinator tells the owner's nodes ---------------------------------------------------------------
+    # --- intercepted coordinator commands ---------------------------------------------------------------------------
     def border(self, role: object, protocol: type[T]) -> T:
-        """The owner's role as the coordinator is to see it. See `roles.Border`."""
+        """Wrap one of the primary's roles so that the coordinator's commands are recorded. See `roles.Border`."""
         instead: dict[str, Callable[..., Any]] = {}
         if protocol is Streaming:
             self._streaming = cast("Streaming", role)
@@ -138,7 +137,7 @@ class ReadWorkers:
         return cast("T", _Noted(role, protocol, instead)) if instead else cast("T", role)
 
     async def _load(self, load: SegmentLoad) -> None:
-        if load.coordinator_term:  # A delegator's order mends something of its own.
+        if load.coordinator_term:  # A load from a delegator only repairs its own view.
             vchannel = load.manifest.vchannel
             shard = self._shards.setdefault(vchannel, _Shard())
             for entry in load.manifest.segments:
@@ -157,7 +156,7 @@ class ReadWorkers:
     async def _set_target(self, target: ShardTarget) -> None:
         await self._streaming.set_target(target)
         if not target.ready:
-            return  # Reads wait at the owner, to whom a mirror turns that does not serve the shard.
+            return  # Reads wait at the primary, to which workers forward shards that they do not serve.
         vchannel = target.manifest.vchannel
         self._shards.setdefault(vchannel, _Shard()).target = target
         outdated = [name for name, mirror in self._mirrors.items() if mirror.serves_otherwise(target)]
@@ -173,11 +172,11 @@ class ReadWorkers:
             mirror.mark(vchannel)
 
     async def _until_served(self, name: str, vchannel: str) -> None:
-        """Until the mirror serves the shard as the owner does, or is given up."""
+        """Wait until the worker serves the shard as the primary does, or is evicted."""
         while (mirror := self._mirrors.get(name)) and (vchannel in mirror.due or vchannel == mirror.current):
             await mirror.turned.wait()
 
-    # --- bringing mirrors up to it ----------------------------------------------------------------------------------
+    # --- synchronizing workers --------------------------------------------------------------------------------------
     async def _keep(self, name: str, mirror: _ReadWorker) -> None:
         while True:
             if not mirror.due:
@@ -198,7 +197,7 @@ class ReadWorkers:
             self._forget(vchannel)
 
     async def _bring(self, mirror: _ReadWorker, vchannel: str, wanted: _Shard) -> None:
-        """Let the mirror serve a shard as it is wanted now; what changes meanwhile makes the shard due again."""
+        """Bring a worker's shard to the wanted state. Concurrent changes mark the shard as due again."""
         has, pchannel = mirror.shards.setdefault(vchannel, _Shard()), pchannel_of(vchannel)
         target, loads = wanted.target, wanted.loads
         missing = {id(load): load for one, load in loads.items() if has.loads.get(one) is not load}
@@ -225,22 +224,22 @@ class ReadWorkers:
             mirror.shards.pop(vchannel, None)
 
     def _forget(self, vchannel: str) -> None:
-        """A shard that is not served needs no memory once every mirror knows."""
+        """Drop the state of an unserved shard once every worker is up to date."""
         shard = self._shards.get(vchannel)
         busy = any(vchannel in mirror.due or vchannel == mirror.current for mirror in self._mirrors.values())
         if shard is not None and not shard.loads and not shard.is_served and not busy:
             del self._shards[vchannel]
 
-    # --- rows that were sealed --------------------------------------------------------------------------------------
+    # --- sealed rows ------------------------------------------------------------------------------------------------
     async def _follow_pointers(self) -> None:
         async for step in follow(self._runtime.clock, self._meta, SHARDS):
             if isinstance(step, Snapshot):
-                continue  # Whoever joins begins with the manifests as they are.
+                continue  # A joining worker starts from the current manifests.
             for event in step.events:
                 await self._moved(event.key.removeprefix(SHARDS), event.item)
 
     async def _moved(self, vchannel: str, item: Item | None) -> None:
-        """A shard has another manifest, or is gone."""
+        """Handle a shard's new manifest, or its removal."""
         shard = self._shards.get(vchannel)
         if item is None or decode(ShardPointer, item.value, item.key).dropped:
             if shard is not None:
@@ -253,7 +252,7 @@ class ReadWorkers:
             except ElanusError as error:
                 if error.action not in PASSING and not isinstance(error, CorruptedError):
                     raise
-                return  # The rows go with the next ones that are sealed.
+                return  # The rows are freed at the next flush instead.
             shard = self._shards.setdefault(vchannel, _Shard())
             if head is not None and not shard.is_served:
                 shard.target = ShardTarget(manifest=head.manifest, loaded=False)
@@ -262,7 +261,7 @@ class ReadWorkers:
     def _are_following(self, pchannel: str) -> bool:
         return any(pchannel in mirror.pchannels for mirror in self._mirrors.values())
 
-    # --- coming and going -------------------------------------------------------------------------------------------
+    # --- membership -------------------------------------------------------------------------------------------------
     async def join(self, mirror: str, address: str) -> int:
         known = self._mirrors.get(mirror)
         if known is None:
@@ -280,7 +279,7 @@ class ReadWorkers:
             role="proxy", node_id=known.number, address=address, controls_access=self._controls_access
         )
         self._peers.changes.notify()
-        # What was loaded meanwhile did not wait for this mirror; what is from now on will.
+        # Loads up to here did not wait for this worker; later ones will.
         await self._until_whole(mirror)
         return known.number
 
@@ -294,7 +293,7 @@ class ReadWorkers:
             self._remove(mirror)
 
     async def until_left(self, patience_s: float) -> None:
-        """Return when no mirror is there any more, or patience has ended."""
+        """Wait until all workers have left, for at most `patience_s`."""
 
         async def left() -> None:
             while self._mirrors:
@@ -311,7 +310,7 @@ class ReadWorkers:
                 self._give_up(name, error.message)
 
     def metrics(self) -> dict[str, bytes]:
-        """What each mirror has told of itself last, by its number."""
+        """Return each worker's latest metrics, by worker number."""
         return {str(mirror.number): mirror.metrics for mirror in self._mirrors.values()}
 
     def _give_up(self, name: str, reason: str) -> None:
@@ -330,14 +329,14 @@ class ReadWorkers:
         self._peers.changes.notify()
 
     def _listed(self) -> tuple[dict[int, ProxyCache], dict[int, NodeRecord]]:
-        """The coordinator's lists, of which others have live views."""
+        """Return the coordinator's mutable peer maps, of which others hold live views."""
         return cast("Any", self._peers.proxies), cast("Any", self._peers.records)
 
     def _check(self, name: str) -> None:
         if name not in self._mirrors:
-            raise FencedError("this mirror was given up, as it did not answer: start it anew")
+            raise FencedError("this read worker was given up because it did not respond; restart it")
 
-    # --- what mirrors ask -------------------------------------------------------------------------------------------
+    # --- calls from workers -----------------------------------------------------------------------------------------
     async def records(self, mirror: str, pchannel: str, after: Position) -> Records:
         self._check(mirror)
         found = await self._log.next(mirror, pchannel, after)
@@ -355,7 +354,7 @@ class ReadWorkers:
 
 
 class _Noted:
-    """A role some of whose calls are answered by others."""
+    """Wraps a role, overriding some of its methods."""
 
     def __init__(self, role: object, protocol: type, instead: dict[str, Callable[..., Any]]) -> None:
         for name in methods(protocol):

@@ -1,7 +1,8 @@
-"""A mirror's ways to the owner of its store. `origin` says what a mirror is.
+"""A read worker's adapters to the primary process (see `protocol`).
 
-`OriginMeta` and `OriginLog` are what a streaming node stands on that follows the owner. `NearestReads` is the one
-streaming node that the mirror's proxy knows: it reads here what is served here, and asks the owner for all the rest.
+`OriginMeta` and `OriginLog` give the worker's streaming node the meta store and WAL that it needs to follow the
+primary. `NearestReads` is the only streaming node that the worker's proxy sees: it reads locally served shards itself
+and forwards everything else to the primary.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ T = TypeVar("T")
 
 
 def _refuse(what: str) -> NoReturn:
-    raise UnsupportedError(f"{what} by a mirror, which leaves that to the owner of the store,")
+    raise UnsupportedError(f"{what} by a read worker, which leaves that to the primary process,")
 
 
 class OriginMeta:
-    """`meta.store.MetaStore` for reading alone."""
+    """A read-only `meta.store.MetaStore` that reads through the primary."""
 
     def __init__(self, origin: Origin) -> None:
         self._origin = origin
@@ -62,11 +63,11 @@ class OriginMeta:
         _refuse("a lease")
 
     async def close(self) -> None:
-        """The owner's store stays open."""
+        """Do nothing: the primary's store stays open."""
 
 
 class OriginLog:
-    """`wal.log.SharedLog` for following alone, under the mirror's name."""
+    """A follow-only `wal.log.SharedLog` that reads through the primary, under the worker's name."""
 
     def __init__(self, runtime: Runtime, origin: Origin, name: str) -> None:
         self.runtime = runtime
@@ -90,7 +91,7 @@ class OriginLog:
 
 
 class OriginFollower:
-    """`wal.log.Follower` of a channel that the owner of the store writes."""
+    """A `wal.log.Follower` of a channel that the primary writes."""
 
     def __init__(self, log: OriginLog, pchannel: str, after: Position) -> None:
         self._runtime, self._origin, self._name = log.runtime, log.origin, log.name
@@ -111,25 +112,25 @@ class OriginFollower:
         return [(at, memoryview(one)) for at, one in zip(found.positions, data, strict=True)]
 
     async def at_end(self) -> bool:
-        """Waits for what another task takes by `next`: so it ends however fast the log grows."""
+        """Wait until another task's `next` calls reach the current end. Terminates however fast the WAL grows."""
         end = await self._origin.log_end(self._name, self._pchannel)
         while self._position < end:
             await self._moved.wait()
         return True
 
     async def close(self) -> None:
-        """Nothing is read ahead."""
+        """Do nothing: there is no read-ahead to cancel."""
 
 
 class Nearest(Protocol):
-    """What `NearestReads` asks of the mirror's own streaming node."""
+    """What `NearestReads` needs from the worker's own streaming node."""
 
     def is_serving(self, vchannel: str) -> bool:
-        """Whether reads of the shard are answered here."""
+        """Return whether this worker serves reads of the shard."""
         ...
 
     async def reach(self, vchannel: str, position: Position) -> None:
-        """Wait a little until everything through `position` is applied, where the shard is served."""
+        """If the shard is served here, wait briefly until everything through `position` is applied."""
         ...
 
     async def search(self, read: ShardRead) -> Hits: ...
@@ -138,7 +139,7 @@ class Nearest(Protocol):
 
 
 class NearestReads:
-    """Implements `contracts.Streaming`. See the module's head."""
+    """Implements `contracts.Streaming` by reading locally when possible and forwarding the rest to the primary."""
 
     def __init__(self, near: Nearest, owner: Streaming) -> None:
         for name in methods(Streaming):
@@ -154,11 +155,11 @@ class NearestReads:
         return await self._read(read, self._near.query, self._owner.query)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
-        """Each shard where it is nearest."""
+        """Read each shard separately, locally if possible."""
         return await asked_each(self, reads)
 
     def repeat(self, read: ShardRead) -> ShardRepeat | None:
-        """See `nodes.repeats`. The owner's is across a border."""
+        """Prepare a search locally; the primary is behind an RPC boundary and cannot offer one."""
         return self._near.repeat(read)
 
     async def _read(
@@ -173,13 +174,13 @@ class NearestReads:
         return await owner(read)
 
     async def write(self, write: ShardWrite) -> WriteReply:
-        """Whoever wrote here also reads here what was written."""
+        """Write through the primary, then wait for the record locally, so that clients read their own writes."""
         reply = await self._owner.write(write)
         await self._near.reach(write.vchannel, reply.position)
         return reply
 
 
 def _may_differ(error: ElanusError) -> bool:
-    """Whether the owner may be able to answer what was refused here so."""
+    """Return whether the primary might serve a read that failed here with this error."""
     passing = (Action.RETRY, Action.ELSEWHERE, Action.FENCED, Action.UNKNOWN)
     return error.action in passing or isinstance(error, CollectionNotLoadedError)

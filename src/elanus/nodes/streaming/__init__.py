@@ -1,14 +1,15 @@
-"""The streaming node: the log's owner, and the delegator of its shards.
+"""The streaming node: writes the WAL and is the delegator of its shards.
 
-What it owns: pchannels under a term (`channel`), the growing rows and recent deletes of their shards and the view that
-reads are served from (`shard`), sealing (`flush`), and reads (`delegate`). What it does not own: the catalog, sealed
-files, timestamps (granted in windows by the coordinator, `stamps`).
+It owns pchannels under a term (`channel`); their shards' growing rows, recent deletes and served views (`shard`);
+sealing (`flush`); and reads (`delegator`). It does not own the catalog, sealed files, or timestamps, which the
+coordinator grants in windows (`timestamp_allocator`).
 
-Invariants, each told in the module that keeps it:
+Invariants, each explained in the module that maintains it:
 
-- An acknowledged write is durable in the log, in order, under the current term, and already visible here.
-- Log order is timestamp order; every record has a timestamp of its own (`channel`, `stamps`).
-- A view is a function of a committed manifest and a position; swapping it loses and doubles nothing (`shard`).
-- A manifest moves only under this owner's term, over what its files hold; the log is released below it (`flush`).
-- A Strong read rests on evidence gathered after it arrived, never on a lease (`delegate`).
+- An acknowledged write is durable in the WAL, in order, under the current term, and already visible here.
+- WAL order is timestamp order, and every record has a unique timestamp (`channel`, `timestamp_allocator`).
+- A view is determined by a committed manifest and a position; swapping it never loses or duplicates a row (`shard`).
+- A flush commits a manifest only under this owner's term and only for data in its files; the WAL is truncated below it
+  (`flush`).
+- A Strong read relies on a term check made after it arrived, never on a lease (`delegator`).
 """

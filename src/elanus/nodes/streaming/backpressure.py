@@ -1,5 +1,7 @@
-"""Whether a streaming node has room for writes. They are slowed while memory runs short, and refused before it or the
-disk runs out; reads go on."""
+"""Write backpressure: throttles writes when memory is low, and rejects them before memory or disk runs out.
+
+Reads are unaffected.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +13,16 @@ from elanus.base.process.memory_budget import MemoryFullError
 from elanus.nodes.streaming.flush import Storage
 
 LOOK_S: Final = 0.5
-"""What is known of the memory is at most so old."""
+"""Maximum age of the cached memory reading."""
 SLOWEST_BYTES_S: Final = 4 * MIB
-"""What a channel still takes just before writes are refused for want of memory."""
+"""A channel's write throughput just before writes are rejected for lack of memory."""
 
 
 class Room:
-    """Of the memory that the process may use, writes are slowed above `memory_share_slow` and refused above
-    `memory_share_max`. `free_bytes_min`: on the disk of the log."""
+    """Throttles writes above `memory_share_slow` of the memory limit, and rejects them above `memory_share_max`.
+
+    Also rejects them while the WAL's disk has less than `free_bytes_min` free.
+    """
 
     def __init__(
         self, storage: Storage, memory_share_slow: float, memory_share_max: float, free_bytes_min: int
@@ -31,15 +35,15 @@ class Room:
         self._memory_share = 0.0
 
     def shortage(self) -> ElanusError | None:
-        """What a write is refused with now."""
+        """Return the error with which to reject writes now, or None."""
         if self._held_share() > self._memory_share_max:
             return MemoryFullError()
         if self._storage.free_bytes() < self._free_bytes_min:
-            return DiskFullError("disk limit exceeded: too little room is left for writes")
+            return DiskFullError("disk limit exceeded: too little free space is left for writes")
         return None
 
     def pause_s(self, size_bytes: int) -> float:
-        """How long writes of this size are to wait: the longer, the nearer memory is to where they are refused."""
+        """Return the delay for writes of this size, which grows as memory use nears the rejection threshold."""
         above = self._held_share() - self._memory_share_slow
         if above <= 0.0:
             return 0.0

@@ -1,28 +1,30 @@
-"""A pchannel under its owner: one log, one appender task, the shards it carries.
+"""A pchannel on its owner: one WAL, one appender task, and the shards that it carries.
 
-Write path. Writers put a request in a bounded queue and wait. The appender takes what waits, refuses whatever can be
-refused, stamps the rest, appends them as one batch, and when that is durable applies each record to its shard and
-answers. After the stamp nothing is skipped: if the append or the apply cannot complete, the term ends here (`fail`),
-and the writers of that batch learn either that nothing was written or that the outcome is unknown. Only where no thread
-or no queue had room for the whole batch, nothing was begun, and the term goes on.
+Write path (group commit): writers put requests in a bounded queue and wait. The appender takes the queued requests,
+rejects the invalid ones, timestamps the rest and appends them as one batch. Once that is durable, it applies each
+record to its shard and replies. No timestamped record is ever skipped: if the append or the apply fails, the term ends
+(`_fail`), and the batch's writers learn either that nothing was written or that the outcome is unknown. The term
+continues only if a thread pool or queue rejected the whole batch before anything was started.
 
-States: opening (replaying; reads and writes wait), owning, failed (writes are refused as retriable; a new term reopens
-the log and replays what this owner had not applied), closed.
+States: opening (replaying; reads and writes wait), owning, failed (writes get a retriable error; a new term reopens the
+WAL and replays what this owner had not applied), closed.
 
-Stories this file answers
-1. Two requests in one batch, insert(7) and delete(7): each record has its own timestamp, so the delete hides the row.
-2. An append fails half way. The frames may or may not be found by the next opener. Going on and flushing past them
-   would lose or revive them: hence `fail`, reopen under a new term, and replay from the last *applied* position.
-3. A guarded write (partial upsert) in one batch with another write of its key: the batch is cut between them, so that
-   the guard is compared with a state that holds everything stamped before it (`guards`).
-4. A partial upsert made under an older schema writes whole rows without the fields added since, whose values would go
-   with them: it is refused, and made again under the newest schema.
-5. A client goes away while its write is queued or in flight: the request is the appender's, not the caller's task, so
-   cancellation of the caller changes nothing.
-6. The log is opened again while its owner still appends (the coordinator had not heard that the term before was open).
-   A batch that lands before the fence is found by the replay and applied by the appender, too; one that lands after it
-   fails, which says nothing about the new handle. Hence `suspend` before the log is opened, and the appender takes the
-   handle when nothing is left to wait for.
+Scenarios that this module handles:
+
+1. insert(7) and delete(7) share a batch. Each record has its own timestamp, so the delete hides the row.
+2. An append fails halfway, so the next opener may or may not find its frames. Continuing and flushing past them would
+   lose or resurrect them. So the term ends, the WAL reopens under a new term, and replay starts from the last *applied*
+   position.
+3. A guarded write (partial upsert) is queued with another write of its key. The batch is split between them, so that
+   the guard is checked against everything timestamped before it (`write_conflicts`).
+4. A partial upsert built under an older schema would write whole rows without the fields added since, losing their
+   values. It is rejected and rebuilt under the newest schema.
+5. A client disconnects while its write is queued or in flight. The request belongs to the appender, not to the caller's
+   task, so cancelling the caller has no effect.
+6. The WAL is reopened while its owner is still appending, because the coordinator never heard that the previous term
+   had opened. A batch that lands before the fence would be applied by both the replay and the appender; one that lands
+   after it fails, which says nothing about the new handle. So `suspend` precedes reopening, and the appender takes the
+   handle only after its last await.
 """
 
 from __future__ import annotations
@@ -91,7 +93,7 @@ DEFINITIONS_KEPT_MAX: Final = 256
 
 @dataclass(slots=True)
 class _Pending:
-    """A write that waits; exactly one of `write` and `change` is set."""
+    """A queued request. Exactly one of `write` and `change` is set."""
 
     write: ShardWrite | None
     change: ShardChange | Definition | None
@@ -106,31 +108,31 @@ class _Pending:
 
 
 class ChannelNode(Protocol):
-    """The streaming node that a channel is on, as the channel sees it."""
+    """What a channel needs from its streaming node."""
 
     def new_shard(self, change: ShardChange, before: Position) -> Shard:
-        """The shard of a create record that stands right after `before`."""
+        """Create the shard for a creation record that directly follows `before`."""
         ...
 
     def check_room(self, shard: Shard) -> None:
-        """Refuse a write for want of memory or disk, before it is stamped."""
+        """Reject a write, before it is timestamped, if memory or disk space is short."""
         ...
 
     def pause_s(self, size_bytes: int) -> float:
-        """How long writes of this size are to wait, as memory runs short."""
+        """Return the backpressure delay for writes of this size."""
         ...
 
     def batch_applied(self, shards: list[Shard]) -> None:
-        """These shards have changed."""
+        """Handle a batch having been applied to these shards."""
         ...
 
     def fenced(self, channel: Channel) -> None:
-        """A higher term has opened the channel's log."""
+        """Handle the channel's WAL having been opened under a higher term."""
         ...
 
 
 class Channel:
-    """See the module's head."""
+    """Appends a pchannel's writes to the WAL and applies them to its shards."""
 
     def __init__(
         self,
@@ -148,7 +150,7 @@ class Channel:
         self.stamps = Stamps(runtime.clock, coordinator)
         self.applied = ORIGIN
         self._definitions: deque[tuple[int, Position]] = deque()
-        """Of each in the log that a snapshot may lack: its number, and the record before it."""
+        """The number and preceding position of each DDL record that a catalog checkpoint may not cover yet."""
         self._defined = 0
         self._runtime = runtime
         self._coordinator = coordinator
@@ -168,11 +170,11 @@ class Channel:
     # --- ownership --------------------------------------------------------------------------------------------------
     @property
     def is_owned(self) -> bool:
-        """Whether writes are taken."""
+        """Whether the channel accepts writes."""
         return self._writer is not None
 
     def own(self, term: int, writer: LogWriter) -> None:
-        """Start taking writes under an opened, confirmed and replayed log."""
+        """Start accepting writes, once the WAL is opened, confirmed and replayed."""
         self.term = term
         self.follows = False
         self._writer = writer
@@ -180,21 +182,20 @@ class Channel:
             self._appender = self._runtime.tasks.spawn(self._append_for_ever(), name=f"append {self.pchannel}")
 
     async def suspend(self) -> None:
-        """Append no more under the handle there is, which ends with its term; returns when what is in flight is applied
-        or given up."""
+        """Stop appending with the current handle, and wait until the in-flight batch is applied or has failed."""
         if self._writer is not None:
             self._writer = None
-            self._closed_by = UnavailableError(f"{self.pchannel} is being opened again")
+            self._closed_by = UnavailableError(f"{self.pchannel} is being reopened")
         if self._in_flight is not None:
             await self._in_flight.wait()
 
     def follow(self) -> None:
-        """Apply what others append; writes are for the owner."""
+        """Become a follower, which applies the owner's records and rejects writes."""
         self.follows = True
         self._closed_by = ChannelNotAvailableError(self.pchannel)
 
     async def close(self) -> None:
-        """Append what waits, refuse what comes later, release the log; who waits for a view waits no longer."""
+        """Append the queued writes, reject later ones, close the WAL, and wake reads that wait for a view."""
         self._closed = True
         for shard in self.shards.values():
             shard.give_up()
@@ -207,7 +208,7 @@ class Channel:
             await writer.close()
 
     def _fail(self, writer: LogWriter, error: ElanusError) -> None:
-        """The log handle is dead: end the term and ask for a new one, unless somebody has it already."""
+        """End the term after its WAL handle has failed, and request a new one unless another node has fenced it."""
         if self._writer is not writer:
             return
         self._writer = None
@@ -217,14 +218,14 @@ class Channel:
             return
         if isinstance(error, DiskFullError):
             self._closed_by = DiskFullError(
-                f"{self.pchannel}: its log is opened again when there is room: {error.message}"
+                f"{self.pchannel}: its WAL will be reopened when there is free space: {error.message}"
             )
         else:
-            self._closed_by = UnavailableError(f"{self.pchannel} lost its log; it is being opened again")
+            self._closed_by = UnavailableError(f"{self.pchannel} lost its WAL handle and is being reopened")
         self._runtime.tasks.spawn(self._report(self.term), name=f"report {self.pchannel}")
 
     async def _report(self, term: int) -> None:
-        """Ask the coordinator for a new term until it has heard."""
+        """Ask the coordinator for a new term, retrying until the call succeeds."""
         while self.term == term and self._writer is None and not self._closed:
             try:
                 await self._coordinator.report_failed(self.pchannel, term)
@@ -235,7 +236,7 @@ class Channel:
             await self._runtime.clock.sleep(REPORT_RETRY_S)
 
     def shard(self, vchannel: str) -> Shard:
-        """The shard, or the error that sends the caller to refresh its route."""
+        """Return the shard. Raises ChannelNotAvailableError, which makes the caller refresh its route."""
         shard = self.shards.get(vchannel)
         if shard is None or shard.dropped:
             raise ChannelNotAvailableError(vchannel)
@@ -255,7 +256,7 @@ class Channel:
 
     # --- writes -----------------------------------------------------------------------------------------------------
     async def write(self, write: ShardWrite) -> WriteReply:
-        """Durable and applied when it returns."""
+        """Append a write. It is durable and applied on return."""
         size = (write.batch.nbytes if write.batch is not None else 0) + (
             write.delete_keys.nbytes if write.delete_keys is not None else 0
         )
@@ -329,7 +330,7 @@ class Channel:
             first = await writer.append(payloads)
         except ElanusError as error:
             for pending in batch:
-                # A fenced log has taken nothing: the one who owns it now may be asked.
+                # A fenced WAL accepted nothing, so the write can be resent to the new owner.
                 fenced = isinstance(error, FencedError)
                 settle(pending.reply, ChannelNotAvailableError(pending.vchannel) if fenced else error.copy())
             if not isinstance(error, OverloadedError | UnforeseenError):  # After these, nothing was written.
@@ -339,13 +340,13 @@ class Channel:
         self._apply_batch(batch, records, first)
 
     async def _stage(self, records: Sequence[Record], size_bytes: int) -> None:
-        """Have a large insert copied off the event loop, before it is applied there."""
+        """Copy a large insert on a thread, so that applying it does not block the event loop."""
         if len(records) != 1 or TAKEN_BYTE_US * size_bytes <= INLINE_US_MAX:
             return
         (record,) = records
         shard = self.shards.get(record.vchannel)
         if shard is not None and isinstance(record, WriteRecord) and record.batch is not None:
-            # Without room on a thread it is copied when it is applied.
+            # If the thread pool is full, the rows are copied when they are applied.
             with suppress(OverloadedError, UnforeseenError), contained(self._runtime.tasks, "staging of an insert"):
                 await self._runtime.compute.run(shard.active.stage, record.batch)
 
@@ -365,7 +366,7 @@ class Channel:
         return batch
 
     def _admit(self, pending: _Pending) -> bool:
-        """Refuse here whatever can be refused; afterwards nothing is skipped."""
+        """Run every check that can reject a request, since none may be skipped once timestamped."""
         try:
             with contained(self._runtime.tasks, "admission of a write"):
                 if pending.write is not None:
@@ -396,7 +397,7 @@ class Channel:
             raise WriteConflictError("a row of a partial upsert was written since it was read")
 
     def _is_new(self, pending: _Pending, definition: Definition) -> bool:
-        """Whether the log lacks it; the answer to the first call may have been lost."""
+        """Return whether the DDL record is not yet logged. A retry after a lost reply is acknowledged here."""
         if definition.number <= self._defined:
             settle(pending.reply, WriteReply(self.stamps.last, self.applied))
             return False
@@ -448,7 +449,7 @@ class Channel:
         self._node.batch_applied([self.shards[vchannel] for vchannel in sorted(touched) if vchannel in self.shards])
 
     def apply(self, record: Record, position: Position) -> None:
-        """Apply one durable record; the same for fresh appends and for replay."""
+        """Apply one durable record, whether freshly appended or replayed."""
         check(position > self.applied, f"{self.pchannel}: position {position} after {self.applied}")
         before, self.applied = self.applied, position
         self.stamps.raise_floor(record.timestamp)
@@ -483,23 +484,26 @@ class Channel:
 
     def _keep_definition(self, number: int, before: Position) -> None:
         self._definitions.append((number, before))
-        if len(self._definitions) > DEFINITIONS_KEPT_MAX:  # Then the two oldest go together.
+        if len(self._definitions) > DEFINITIONS_KEPT_MAX:  # Merge the two oldest entries.
             (_, first), (number, _) = self._definitions.popleft(), self._definitions.popleft()
             self._definitions.appendleft((number, first))
 
     @property
     def kept_definitions(self) -> int:
-        """How many in the log a snapshot of the catalog may lack, as far as they are told apart."""
+        """The number of tracked DDL records that a catalog checkpoint may not cover; merged entries count once."""
         return len(self._definitions)
 
     def definitions_after(self, saved: int) -> Position:
-        """From where the log is still needed for definitions, when a snapshot knows those up to `saved`."""
+        """Return the position after which the WAL holds DDL that a checkpoint up to number `saved` does not cover."""
         while self._definitions and self._definitions[0][0] <= saved:
             self._definitions.popleft()
         return self._definitions[0][1] if self._definitions else self.applied
 
     async def pass_timestamp(self, timestamp: int) -> int:
-        """Stamp above it from now on; returns the highest timestamp given when everything up to there is applied."""
+        """Assign only higher timestamps from now on.
+
+        Once all earlier records are applied, return the highest so far.
+        """
         if timestamp:
             await self.stamps.reach(timestamp)
             self.stamps.raise_floor(timestamp)
@@ -507,12 +511,14 @@ class Channel:
         return self.stamps.last
 
     async def settle(self) -> None:
-        """Wait until everything stamped so far is applied. UnavailableError when a batch is of unknown outcome: it may
-        be in the log, and only a replay tells."""
+        """Wait until every timestamped record is applied.
+
+        Raises UnavailableError if a batch's outcome is unknown: it may be in the WAL, which only a replay can tell.
+        """
         if self._in_flight is not None:
             await self._in_flight.wait()
         if not self.is_owned:
-            raise UnavailableError(f"{self.pchannel} lost its log; it is being opened again")
+            raise UnavailableError(f"{self.pchannel} lost its WAL handle and is being reopened")
 
 
 def _encoded(records: Sequence[Record]) -> list[Payload]:

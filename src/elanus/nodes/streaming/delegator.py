@@ -1,22 +1,22 @@
-"""Reads of one shard: growing segments are searched here, sealed ones by query nodes.
+"""The shard delegator: searches growing segments locally and sends sealed segments to query nodes.
 
-Every part of a read sees the shard at the same moment. The read takes the timestamp of the last applied record, and the
-set of segments that belongs to it (the view), in one step. So its parts may be read side by side, however long each
-takes.
+A read takes the last applied record's timestamp and the matching set of segments (the view) in one step. All its parts
+therefore see the same MVCC snapshot, and can run concurrently however long each takes.
 
-*Is this node still the owner?* A newer owner could have acknowledged writes that this node does not know. So a Strong
-read first reads the channel's record, and goes on only if it still names this node's term. Reads that arrive meanwhile
-share the next look at the record. Bounded reads accept a look that is up to `BOUNDED_STALENESS_S` old. Session reads
-need one only if they ask for a timestamp above the last applied one, and Eventually reads never.
+*Term check.* A newer owner could have acknowledged writes that this node lacks. So a Strong read first reads the
+channel's record, and proceeds only if it still has this node's term (like Raft's read index). Reads that arrive during
+a check share the next one. Bounded reads accept a check up to `BOUNDED_STALENESS_S` old. Session reads need one only
+for a timestamp above the last applied one, and Eventually reads never do.
 
-*Followers.* A node that follows the channel instead looks whether the log ends where it has read to. So it can show a
-record before the owner has heard that the record is stored. For that reason an owner whose log can be followed lets a
-Strong read wait for the appends under way, and refuses it while the outcome of one is unknown.
+*Followers.* A follower instead checks that it has read to the end of the WAL. It can thus expose a record before the
+owner knows that the record is stored. So an owner whose WAL can be followed makes Strong reads wait for in-flight
+appends, and rejects them while an append's outcome is unknown.
 
-*Query nodes.* A query node must have applied all deletes up to a position that the read names. If it has not, it says
-so, is sent what it lacks, and is asked again. If a node does not have a segment, or does not answer, the shard is read
-again with the newest view, and other nodes are preferred for a while. If no other node has the segment, the node is
-told to load it at once, so that reads need not wait until the coordinator notices."""
+*Query nodes.* A query node must have applied all deletes up to the position in the read. If not, it says so, is sent
+the missing deletes, and is called again. If a node lacks a segment or does not respond, the read is retried on the
+newest view, and other nodes are preferred for a while. If no other node has the segment, this one is told to load it
+immediately, so that reads need not wait for the coordinator to notice.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +74,9 @@ SUSPECT_S: Final = 1.0
 _POLL_S: Final = 0.02
 
 _SEGMENTS: Final = METRICS.counter(
-    "elanus_read_segments_total", "Sealed segments of reads, by whether they were searched or ruled out.", ("outcome",)
+    "elanus_read_segments_total",
+    "Sealed segments considered by reads, by whether they were searched or pruned.",
+    ("outcome",),
 )
 _ASKED_FOR: Final = _SEGMENTS.of("searched")
 _RULED_OUT: Final = _SEGMENTS.of("ruled_out")
@@ -83,8 +85,10 @@ R = TypeVar("R", Hits, Found)
 
 
 class Evidence:
-    """Reads the term from one channel's record in the meta store, for many callers at once: one read is under way at a
-    time, and all who come meanwhile share the next one."""
+    """Batched term checks against a channel's record in the meta store.
+
+    One read is in flight at a time, and all callers that arrive meanwhile share the next one.
+    """
 
     def __init__(self, clock: Clock, read_term: Callable[[], Awaitable[int]]) -> None:
         self._clock = clock
@@ -95,11 +99,10 @@ class Evidence:
         self._shown: int | ElanusError = -1
 
     async def begun_after_now(self, term: int) -> None:
-        """Return once a read that began after this call has found `term` in the record; UnavailableError if it has
-        found another."""
+        """Verify `term` with a read that starts after this call. Raises UnavailableError if the term has changed."""
         seen = self._count
         async with self._reading:
-            # Whoever waited here may find that a read began, and ended, while it waited.
+            # A whole read may have started and finished while this caller waited for the lock.
             if self._count == seen:
                 await self._read(term)
         if isinstance(self._shown, ElanusError):
@@ -119,17 +122,17 @@ class Evidence:
             self._begun_s = max(self._begun_s, begun_s)
 
     async def at_most_old(self, term: int, seconds: float) -> None:
-        """The same, but a read that began up to `seconds` ago is enough."""
+        """Like `begun_after_now`, but accept a read that started up to `seconds` ago."""
         if self.is_older(seconds):
             await self.begun_after_now(term)
 
     def is_older(self, seconds: float) -> bool:
-        """Whether the last read that found the term began longer ago."""
+        """Return whether the last successful term check started more than `seconds` ago."""
         return self._clock.monotonic_s() - self._begun_s > seconds
 
 
 class Delegator:
-    """Serves the shards of one channel."""
+    """Serves reads of one channel's shards."""
 
     def __init__(
         self,
@@ -152,10 +155,10 @@ class Delegator:
         self._suspect: dict[int, float] = {}
         self._turn = 0
         self.segment_ratio = 0.0
-        """See `search.nearness`."""
+        """See `search.vector_pruning`."""
 
     async def search(self, read: ShardRead, asking: Asking = ALONE) -> Hits:
-        """The best hits of the shard."""
+        """Return the shard's best hits."""
         vector = read.vector
         assert vector is not None
         _, parts = await self._read(read, asking.before(self._search_growing), asking.search)
@@ -164,7 +167,7 @@ class Delegator:
         return await run_weighed(self._compute, merging_us(parts), merge_searched, parts, vector)
 
     async def query(self, read: ShardRead, asking: Asking = ALONE) -> Found:
-        """The matching rows of the shard in key order, or their number."""
+        """Return the shard's matching rows in primary key order, or their count."""
         shard, parts = await self._read(read, asking.before(self._query_growing), asking.query)
         position = shard.last_position
         if read.count_only:
@@ -175,7 +178,7 @@ class Delegator:
             found = await run_weighed(self._compute, merging_us(parts), merged, parts, read)
         return msgspec.structs.replace(found, read_position=position)
 
-    # --- one read, repeated on newer views --------------------------------------------------------------------------
+    # --- one read, retried on newer views ---------------------------------------------------------------------------
     async def _read(
         self,
         read: ShardRead,
@@ -196,13 +199,13 @@ class Delegator:
         raise UnavailableError(f"{read.vchannel}: its segments keep moving")
 
     async def _prepare(self, read: ShardRead) -> Shard:
-        """Evidence and visibility as the read's level asks; returns the shard with a view to serve."""
+        """Meet the read's consistency level, and return the shard once it has a view to serve."""
         shard = self._channel.shard(read.vchannel)
         term = self._channel.term
         if read.level is ConsistencyLevel.STRONG:
             await self._evidence.begun_after_now(term)
             if self._channel.log_is_shared and not self._channel.follows:
-                # Whoever follows may have shown what this owner has put into the log and not heard of yet.
+                # A follower may have exposed a record whose append has not returned here yet.
                 await self._channel.settle()
         elif read.level is ConsistencyLevel.BOUNDED:
             await self._evidence.at_most_old(term, BOUNDED_STALENESS_S)
@@ -212,7 +215,7 @@ class Delegator:
             if not self._channel.follows:
                 await self._reach(shard, wanted)
             elif read.at_timestamp > shard.last_timestamp:
-                # Only the owner can see to it that nothing more is stamped up to there.
+                # Only the owner can guarantee that no further record gets a timestamp that low.
                 raise ChannelNotAvailableError(read.vchannel)
         if shard.view is None:
             try:
@@ -227,9 +230,10 @@ class Delegator:
         return shard
 
     async def _reach(self, shard: Shard, timestamp: int) -> None:
-        """Wait until the shard is complete through `timestamp`: nothing later is stamped at or below it, and everything
-        stamped before is applied. A timestamp the oracle has not reached is waited for, within bounds, unless it is
-        far ahead."""
+        """Wait until the shard is complete through `timestamp`: all earlier records are applied, and no more can come.
+
+        If the oracle has not reached the timestamp, waits a limited time for it, unless it is far in the future.
+        """
         deadline_s = self._clock.monotonic_s() + READ_WAIT_S
         while not self._channel.stamps.is_granted(timestamp):
             await self._channel.stamps.reserve(1)
@@ -275,9 +279,9 @@ class Delegator:
                 partition_ids=visibility.partition_ids,
                 dropped_partition_ids=visibility.dropped_partitions,
             )
-            # Taken before the first await: once a newer view is served, the shard forgets what its manifest holds.
+            # Taken before the first await, because serving a newer view drops the deletes that its manifest holds.
             unsent = {node_id: self._unsent_deletes(shard, view, node_id, through) for node_id in by_node}
-            # Growing rows count for the weights of terms, also where they are not searched.
+            # Growing rows count toward the BM25 statistics even if they are not searched.
             if read.corpus is not None and (view.is_growing or not _are_whole(view, by_node)):
                 narrowed = await weighed_alone(at_moment(narrowed, timestamp), self.query)
 
@@ -297,7 +301,7 @@ class Delegator:
             look = None if read.vector is None else view.regions.look(read.vector, by_node, self.segment_ratio)
             calls = ask(by_node if look is None else look.first)
             if readers or not calls:
-                # Last, so that the nodes are at work while the growing rows are searched here.
+                # Last, so that the query nodes work while the growing rows are searched here.
                 calls.append(growing(schema, readers, narrowed, visibility))
             parts = [await calls[0]] if len(calls) == 1 else list(await asyncio.gather(*calls))
             if look is not None and read.vector is not None:
@@ -315,8 +319,11 @@ class Delegator:
         request: SegmentRead,
         sealed: Callable[[Query, SegmentRead], Awaitable[R]],
     ) -> R:
-        """A query node's answer. SegmentNotFoundError where another one should be asked, DeletesBehindError where this
-        one should be asked again."""
+        """Call a query node.
+
+        Raises SegmentNotFoundError if another node should be tried, or DeletesBehindError if this one should be
+        retried.
+        """
         try:
             node = self._node(node_id)
             await self._send_deletes(view, node_id, unsent)
@@ -335,8 +342,10 @@ class Delegator:
     def _segments_by_node(
         self, view: View, visibility: Visibility, filter_: Filter | None
     ) -> dict[int, tuple[int, ...]]:
-        """Which node is asked for which segments: of the nodes that have one, the replica whose turn it is, but rather
-        one that answered when it was last asked. None is asked for segments of which no row can be seen and pass."""
+        """Choose a node for each segment, rotating over replicas and avoiding nodes that failed recently.
+
+        Segments with no visible row that could match the filter are pruned.
+        """
         by_node: dict[int, list[int]] = {}
         self._turn += 1
         now_s = self._clock.monotonic_s() if self._suspect else 0.0
@@ -359,7 +368,7 @@ class Delegator:
 
     # --- deletes to query nodes -------------------------------------------------------------------------------------
     def _unsent_deletes(self, shard: Shard, view: View, node_id: int, through: Position) -> _Unsent | None:
-        """What the node was not yet sent of the deletes up to `through` that the view's manifest does not hold."""
+        """Return the deletes up to `through` that are neither in the view's manifest nor already sent to the node."""
         after = self._sent.get((node_id, shard.vchannel, view.manifest.version), view.manifest.flushed_through)
         parts = shard.deletes.parts_between(after, through) if through > after else []
         return _Unsent(shard.vchannel, after, through, parts) if parts else None
@@ -375,15 +384,14 @@ class Delegator:
         self._sent[(*shard_key, view.manifest.version)] = deletes.through
 
     async def _catch_up(self, shard: Shard, view: View, node_id: int, segment_ids: tuple[int, ...]) -> None:
-        """Let a node that lacks deletes, or segments, read them from the manifest's files; the next attempt sends the
-        rest."""
+        """Have a lagging node load segments and deletes from the manifest's files. The retry sends newer deletes."""
         self._sent.pop((node_id, shard.vchannel, view.manifest.version), None)
         entries = tuple(entry for entry in view.manifest.segments if entry.segment_id in segment_ids)
         manifest = msgspec.structs.replace(view.manifest, segments=entries)
         await self._node(node_id).load(SegmentLoad(schema=shard.schema, manifest=manifest))
 
     async def _fetch(self, shard: Shard, view: View, node_id: int, segment_ids: tuple[int, ...]) -> None:
-        """Let a node load those segments that nobody else has and that it does not hold. SegmentNotFoundError."""
+        """Have a node load its missing segments that no other node has. Raises SegmentNotFoundError on failure."""
         alone = tuple(one for one in segment_ids if set(view.locations[one]) == {node_id})
         if not alone or shard.view is not view:
             return
@@ -392,7 +400,7 @@ class Delegator:
         except (StorageError, ObjectNotFoundError) as error:
             raise SegmentNotFoundError(f"at node {node_id}", prefix=error.message) from error
 
-    # --- the growing part -------------------------------------------------------------------------------------------
+    # --- growing segments -------------------------------------------------------------------------------------------
     async def _search_growing(
         self, schema: CollectionSchema, readers: list[GrowingReader], read: ShardRead, visibility: Visibility
     ) -> Hits:
@@ -428,13 +436,13 @@ def _joined_deletes(unsent: _Unsent) -> DeleteRange:
 
 
 def count_segments(searched: int, ruled_out: int) -> None:
-    """Tell the metrics of a read."""
+    """Record a read's searched and pruned segments in the metrics."""
     _ASKED_FOR.inc(searched)
     _RULED_OUT.inc(ruled_out)
 
 
 def is_seen(entry: SegmentEntry, visibility: Visibility) -> bool:
-    """Whether the read may see some row of the segment."""
+    """Return whether any row of the segment may be visible to the read."""
     partition_id, chosen = entry.partition_id, visibility.partition_ids
     if partition_id in visibility.dropped_partitions or (chosen is not None and partition_id not in chosen):
         return False
@@ -442,7 +450,7 @@ def is_seen(entry: SegmentEntry, visibility: Visibility) -> bool:
 
 
 def _are_whole(view: View, by_node: Mapping[int, Sequence[int]]) -> bool:
-    """Whether one node is asked, and for all sealed segments."""
+    """Return whether a single node is asked for all of the sealed segments."""
     return [len(segment_ids) for segment_ids in by_node.values()] == [len(view.manifest.segments)]
 
 
@@ -450,11 +458,14 @@ def _check_readable(view: View, read: ShardRead) -> None:
     if read.at_timestamp and read.at_timestamp < view.manifest.readable_from:
         raise ReadTimeoutError(f"timestamp {read.at_timestamp} is older than what is kept")
     if read.at_timestamp and 0 < read.living_at_us < view.manifest.expired_us:
-        raise ReadTimeoutError("rows that have outlived their time since this read began are gone: begin again")
+        raise ReadTimeoutError(
+            "rows that were visible when this read began have since expired (TTL) and their data was purged: "
+            "begin again"
+        )
 
 
 def _check_parameters(view: View, read: ShardRead, visibility: Visibility) -> None:
-    """As in Milvus, a small collection has no index that could refuse them."""
+    """Reject invalid index parameters only if a visible segment has that index, as Milvus does."""
     if read.vector is None or not read.vector.refusal:
         return
     seen = (entry for entry in view.manifest.segments if is_seen(entry, visibility))
@@ -463,7 +474,7 @@ def _check_parameters(view: View, read: ShardRead, visibility: Visibility) -> No
 
 
 def visibility_of(shard: Shard, view: View, read: ShardRead, timestamp: int) -> Visibility:
-    """What the read may see at that moment: of the partitions that it names those that are loaded."""
+    """Return the read's visibility at `timestamp`, restricted to the loaded partitions."""
     partition_ids = read.partition_ids
     if view.partition_ids is not None:
         loaded = set(view.partition_ids)

@@ -1,19 +1,18 @@
-"""Sealing: a shard's growing rows become files, and one compare-and-set makes them the shard's truth.
+"""Flush: writes a shard's growing rows to files, and commits them to its manifest with one compare-and-set.
 
 A flush freezes the active growing segment at the last applied position n, so that `sealing` holds exactly the rows with
-flushed_through < position <= n. It writes one segment per partition and one file of the deletes in that range, then
-commits an edit of the manifest: add the segments and the delete file, set flushed_through to n. Preconditions, checked
-on the newest manifest at each attempt: this term still owns the channel, and flushed_through is where this flush began
-(so that a replayed or superseded flush cannot add the same rows again).
+flushed_through < position <= n. It writes one segment per partition and one file with the deletes in that range. It
+then commits a manifest edit that adds these files and sets flushed_through to n. Each attempt checks two preconditions
+on the newest manifest: this term still owns the channel, and flushed_through is unchanged since the flush began, so
+that a replayed or superseded flush cannot add the same rows twice.
 
-Deletes that hit growing rows are marks in the new segments. The delete file is for older segments, and for those of
-imports that are under way; it is removed again where the newest manifest has neither. Rows deleted longer ago than the
-retention are left out, and the manifest says from which timestamp on that makes no difference. It is never above the
-last timestamp covered, so that a read pinned to what the shard has just answered stays possible however long the shard
-has been idle.
+Deletes of growing rows become delete marks in the new segments. The delete file is for older segments and running
+imports, and is removed again if the newest manifest has neither. Rows deleted longer ago than the retention period are
+omitted, and the manifest records the timestamp from which reads are unaffected by that. It never exceeds the last
+covered timestamp, so a read pinned to the shard's latest result stays possible however long the shard is idle.
 
-Afterwards the log is needed only above the *previous* manifest's flushed_through. A shard that falls idle commits its
-manifest once more, unchanged, so that it does not hold the whole channel's log.
+Afterwards the WAL is needed only above the *previous* manifest's flushed_through. A shard that becomes idle commits its
+manifest once more, unchanged, so that it does not block truncation of the whole channel's WAL.
 """
 
 from __future__ import annotations
@@ -48,8 +47,10 @@ from elanus.segment.merge import sealed_rows
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """Where a streaming node writes; `free_bytes` is the room left on the disk of its log, `memory_share` what its
-    process holds of the memory that it may use."""
+    """A streaming node's stores.
+
+    `free_bytes`: free space on the WAL's disk. `memory_share`: fraction of memory used.
+    """
 
     runtime: Runtime
     meta: MetaStore
@@ -60,7 +61,7 @@ class Storage:
 
 @dataclass(frozen=True, slots=True)
 class _Work:
-    """What one flush covers. Its rows have the fields of `schema`, whatever comes meanwhile."""
+    """The input of one flush. Its rows are written with `schema`, even if the schema changes meanwhile."""
 
     schema: CollectionSchema
     after: Position
@@ -73,7 +74,7 @@ class _Work:
 
     @property
     def last_purged(self) -> int:
-        """The newest delete of a row that is left out; 0 when none is."""
+        """The latest delete timestamp among the purged rows, or 0 if there are none."""
         marks = [reader.segment.deleted_at(reader.row_count) for reader in self.readers]
         return max((int(one[one <= np.uint64(self.purge_before)].max(initial=0)) for one in marks), default=0)
 
@@ -90,7 +91,7 @@ class Flusher:
         self._moments: dict[str, int] = {}
 
     async def flush(self, shard: Shard, guard: Compare, term: int) -> Manifest | None:
-        """Seal everything applied when the flush begins; the committed manifest, or None if nothing was to do."""
+        """Seal everything applied so far. Return the committed manifest, or None if there was nothing to do."""
         async with self._locks.setdefault(shard.vchannel, asyncio.Lock()):
             work = self._begin(shard)
             if work is None:
@@ -106,8 +107,10 @@ class Flusher:
     async def _delete_unnamed(
         self, entries: Sequence[SegmentEntry], delete_file: DeleteFile | None, manifest: Manifest | None
     ) -> None:
-        """Delete what was written and is not in the committed manifest; None where the shard was dropped meanwhile. Its
-        folder was emptied then, perhaps before these files came."""
+        """Delete written files that the committed manifest does not reference.
+
+        `manifest` is None if the shard was dropped meanwhile; its directory may have been emptied before they arrived.
+        """
         gone = [one for one in entries if manifest is None or manifest.segment(one.segment_id) is None]
         unnamed = [file for entry in gone for file in entry.data_files]
         if delete_file is not None and (manifest is None or delete_file not in manifest.deletes):
@@ -116,11 +119,11 @@ class Flusher:
             await self._storage.objects.delete(file.key)
 
     def keep_moment(self, vchannel: str, timestamp: int) -> None:
-        """Somebody will read the files that cover this timestamp as of then: rows that were deleted later stay."""
+        """Keep rows deleted after this backup timestamp in the files that will cover it."""
         self._moments[vchannel] = timestamp
 
     async def settle(self, shard: Shard, guard: Compare, term: int) -> Manifest | None:
-        """Commit an idle shard's manifest again, so that its log is not needed any more."""
+        """Recommit an idle shard's manifest, so that its WAL records can be truncated."""
         async with self._locks.setdefault(shard.vchannel, asyncio.Lock()):
             if shard.has_unflushed or shard.replay_after >= shard.manifest.flushed_through:
                 return None
@@ -151,19 +154,19 @@ class Flusher:
         )
 
     async def _commit(self, shard: Shard, guard: Compare, edit: Edit, right: Right, after: Position) -> Manifest | None:
-        """`after`: up to where the shard's files were known to go when this began."""
+        """Commit the edit. `after` is the shard's `flushed_through` when the flush began."""
         storage = self._storage
         manifests = Manifests(storage.runtime, storage.meta, storage.objects, right, self._recent_heads)
         outcome = await manifests.commit((ShardEdit(shard.vchannel, edit),), (guard,))
         if isinstance(outcome, Committed):
             (manifest,) = outcome.manifests
-            # A slow answer: the coordinator may have seen this commit and had a later manifest served here already.
+            # If the reply was slow, the coordinator may already have installed a later manifest here.
             if manifest.version > shard.manifest.version:
                 shard.install(manifest)
             return manifest
         if shard.dropped:
             return None
-        # An earlier flush of this owner may have landed, though it never learned of that.
+        # An earlier flush by this owner may have committed without it knowing.
         head = await manifests.read(shard.vchannel)
         if head is not None and head.manifest.term <= right.number and head.manifest.version > shard.manifest.version:
             shard.install(head.manifest)
@@ -233,7 +236,10 @@ def _flush_edit(work: _Work, entries: tuple[SegmentEntry, ...], delete_file: Del
 
 
 def replay_position(shards: list[Shard], applied: Position) -> Position:
-    """From where the channel's log is still needed: below the first record that some shard's previous manifest does
-    not cover; everything applied when all shards are covered."""
+    """Return the position below which the WAL can be truncated.
+
+    That is just before the first record that some shard's previous manifest does not cover, or `applied` if all shards
+    are covered.
+    """
     needed = [shard.replay_after for shard in shards if shard.last_position > shard.replay_after and not shard.dropped]
     return min(needed, default=applied)

@@ -1,9 +1,9 @@
-"""Following a channel: a node reads the log and applies it, without being the owner who may append to it.
+"""Channel followers: a node that tails and applies the WAL without being its owner.
 
-A follower serves reads, and can soon take over as the owner, since it has little left to replay. It is at most a moment
-behind the owner. For a Strong read it makes sure of being complete without asking the owner: after the read arrived,
-the log must have ended where the follower has read to (`wal.log.Follower.at_end`). If the log is truncated beyond that
-place, the follower has missed records: it drops the shards, and the coordinator tells it to begin anew.
+A follower serves reads, and can take over quickly because it has little left to replay. It lags the owner only
+slightly. For a Strong read it proves that it is up to date without calling the owner: after the read arrived, it must
+have reached the end of the WAL (`wal.log.Follower.at_end`). If the WAL is truncated past its position, it has missed
+records, so it drops the shards and the coordinator has it start over.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ AGAIN_S: Final = 0.5
 
 
 class Following:
-    """See the module's head."""
+    """Tails one channel's WAL and applies the records."""
 
     def __init__(self, runtime: Runtime, channel: Channel, follower: Follower, lost: Callable[[], None]) -> None:
         self._runtime = runtime
@@ -38,11 +38,11 @@ class Following:
         self._lost = lost
         self._job: Job | None = None
         self._moved = asyncio.Event()
-        """Set, and replaced, whenever records were applied, and in the end."""
+        """Set and replaced whenever records are applied, and on stop."""
         self._is_stopped = False
 
     def start(self) -> None:
-        """Read and apply from now on."""
+        """Start tailing the WAL."""
         self._channel.follow()
         self._job = self._runtime.tasks.spawn(self._read(), name=f"follow {self._channel.pchannel}")
 
@@ -65,17 +65,17 @@ class Following:
             self._tell()
 
     async def _stage(self, record: Record, size_bytes: int) -> None:
-        """Have a large insert copied off the event loop, before it is applied there."""
+        """Copy a large insert on a thread, so that applying it does not block the event loop."""
         if TAKEN_BYTE_US * size_bytes <= INLINE_US_MAX or not isinstance(record, WriteRecord) or record.batch is None:
             return
         shard = self._channel.shards.get(record.vchannel)
         if shard is not None:
-            # Without room on a thread it is copied when it is applied.
+            # If the thread pool is full, the rows are copied when they are applied.
             with suppress(OverloadedError):
                 await self._runtime.compute.run(shard.active.stage, record.batch)
 
     async def prove(self) -> None:
-        """Return once the log was seen, after this call began, to end where it has been applied."""
+        """Wait until everything is applied up to an end of the WAL that was observed after this call began."""
         try:
             end_s = self._runtime.clock.monotonic_s() + CATCH_UP_S_MAX
             while not await self._follower.at_end():
@@ -106,7 +106,7 @@ class Following:
         moved.set()
 
     async def stop(self) -> None:
-        """Apply nothing more."""
+        """Stop applying records."""
         self._is_stopped = True
         self._tell()
         if self._job is not None:

@@ -1,7 +1,7 @@
-"""Builds interim indexes of growing segments, for the fields and metrics that are searched.
+"""Builds interim indexes on growing segments, for the fields and metrics that are searched.
 
-Searches start the builds, so a segment that nobody searches gets no index. When a segment is sealed and dropped while
-an index of it is built, the index is thrown away with it.
+Searches trigger the builds, so a segment that is never searched gets no index. If a segment is sealed and dropped
+during a build, the index is discarded with it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from elanus.segment.interim_index import InterimHeads, built_head
 
 
 class InterimBuilds:
-    """See the module's head."""
+    """Starts and tracks the interim index builds of growing segments."""
 
     def __init__(self, runtime: Runtime, events: Events, *, enabled: bool) -> None:
         self._runtime = runtime
@@ -29,9 +29,11 @@ class InterimBuilds:
         self._enabled = enabled
 
     async def consider(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> None:
-        """Called for every search of these segments by `vector`: starts the builds that would pay. The search that
-        finds a segment without any index waits for its first one, which takes about as long as thirty searches without
-        an index."""
+        """Start the builds that are worthwhile for this search. Called on every search of growing segments.
+
+        A search that finds a segment without any index waits for the first build, which costs about thirty unindexed
+        searches.
+        """
         if not self._enabled:
             return
         metric = Metric(vector.metric)
@@ -45,14 +47,14 @@ class InterimBuilds:
                     await job.wait()
 
     def are_due(self, readers: Sequence[GrowingReader], vector: VectorQuery) -> bool:
-        """Whether `consider` would start a build."""
+        """Return whether `consider` would start a build."""
         if not self._enabled:
             return False
         metric, field_id = Metric(vector.metric), vector.field_id
         return any(reader.segment.interim.wants(field_id, reader.vectors(field_id), metric) for reader in readers)
 
     async def _build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> None:
-        """Where no thread has room for it, a later search begins it anew."""
+        """Build an interim index. If the thread pool is full, a later search tries again."""
         metric, before = Metric(vector.metric), heads.head(vector.field_id)
         try:
             with contained(self._runtime.tasks, f"interim index of field {vector.field_id}"):

@@ -1,19 +1,19 @@
-"""The streaming node: owns pchannels, serves their shards, seals growing segments.
+"""The streaming node: owns pchannels, serves their shards and seals growing segments.
 
-`assign` opens a channel. These steps, in this order, keep two nodes from acknowledging writes at the same time:
+`assign` opens a channel. These steps, in this order, prevent two nodes from acknowledging writes concurrently:
 
-1. Read the channel's record; it must name the term this node was given. Its `replay_from` is read after the term was
-   written: so it is the newest, and log that an earlier owner has truncated is not taken for lost.
-2. Open the log, which makes it refuse appends of every lower term. Before the first append a meta transaction confirms
-   the term: this node may have been so slow that a successor exists.
-3. Read the shards' manifests and replay the log above each one's `flushed_through`. Timestamps given from now on are
-   above all that were seen. Only then take writes.
+1. Read the channel's record, which must have the assigned term. Its `replay_from` is read after the term was written,
+   so it is current, and WAL truncated by an earlier owner is not mistaken for data loss.
+2. Open the WAL, which fences appends from all lower terms. Before the first append, a meta store transaction confirms
+   the term, because this node may have been so slow that it already has a successor.
+3. Read the shards' manifests and replay the WAL above each one's `flushed_through`. New timestamps are above all that
+   were seen. Only then accept writes.
 
-When an append fails so that the log has to be opened again, the coordinator writes a higher term and assigns the
-channel again. If every term since the shards were read was given to this node, they stay in memory: they hold exactly
-what was applied, and the replay adds what a batch of unknown outcome may have left in the log. If another node owned
-the channel in between, it may have acknowledged writes, sealed them and truncated the log, and a replay would miss
-them: then the shards are dropped and read anew. An owner that learns that a higher term was opened drops them at once.
+If an append fails so that the WAL must be reopened, the coordinator writes a higher term and assigns the channel again.
+If this node has held every term since it loaded the shards, they stay in memory: they hold exactly what was applied,
+and the replay adds whatever a batch with unknown outcome left in the WAL. If another node owned the channel in between,
+it may have acknowledged writes, sealed them and truncated the WAL, so that a replay would miss them; the shards are
+then dropped and reloaded. An owner that learns that a higher term has opened drops them immediately.
 """
 
 from __future__ import annotations
@@ -97,12 +97,15 @@ RELEASE_BYTES_MIN: Final = 16 * MIB
 
 
 class StreamingLimits(msgspec.Struct, frozen=True):
-    """`growing_bytes_max`: a growing segment of that size is sealed. `growing_bytes_stop`: with so much growing data in
-    one shard, writes are refused as retriable; so they are while the disk has less than `free_bytes_min` room or the
-    process holds more than `memory_share_max` of its memory. They are slowed from `memory_share_slow` on.
-    `growing_idle_s`: growing rows without company for so long are sealed. `retention_ms`: deleted rows stay readable
-    so long for reads at an older timestamp. `interim_indexes`: whether large growing segments get some.
-    `segment_ratio`: see `search.nearness`."""
+    """Settings of a streaming node.
+
+    `growing_bytes_max`: a growing segment is sealed at this size. Writes get a retriable error while a shard has
+    `growing_bytes_stop` of growing data, the disk has less than `free_bytes_min` free, or the process uses more than
+    `memory_share_max` of its memory; they are throttled from `memory_share_slow`. `growing_idle_s`: growing rows are
+    sealed after this long without writes. `retention_ms`: how long deleted rows stay visible to reads at older
+    timestamps. `interim_indexes`: whether large growing segments get them. `segment_ratio`: see
+    `search.vector_pruning`.
+    """
 
     growing_bytes_max: int
     growing_bytes_stop: int
@@ -117,7 +120,7 @@ class StreamingLimits(msgspec.Struct, frozen=True):
 
 
 class _Owned:
-    """A channel with all that serves it."""
+    """A channel on this node, with its delegator and ownership state."""
 
     def __init__(self, channel: Channel, delegator: Delegator, evidence: Evidence) -> None:
         self.channel = channel
@@ -125,25 +128,25 @@ class _Owned:
         self.evidence = evidence
         self.owner: Stored[Pchannel] | None = None
         self.own_through = 0
-        """This node was given every term from the channel's to this one."""
+        """This node was assigned every term from the channel's current one through this one."""
         self.following: Following | None = None
         self.releasing = asyncio.Lock()
-        """Held while the start of replay moves, which every shard of the channel asks for after its flush."""
+        """Held while advancing the replay position, which each of the channel's shards does after a flush."""
 
     def continues(self, term: int) -> bool:
-        """Whether no other node can have owned the channel between the term of what is in memory and `term`."""
+        """Return whether no other node can have owned the channel between the in-memory state's term and `term`."""
         return self.channel.term == 0 or term <= self.own_through + 1
 
     @property
     def guard(self) -> Compare:
-        """The condition of every commit of this owner."""
+        """The compare that guards every commit of this owner."""
         if self.owner is None:
             raise UnavailableError(f"{self.channel.pchannel} is not open")
         return owns(self.owner)
 
 
 class StreamingNode:
-    """See the module's head; implements `contracts.Streaming`."""
+    """Implements `contracts.Streaming`."""
 
     def __init__(
         self,
@@ -169,7 +172,7 @@ class StreamingNode:
         self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
     def connect(self, coordinator: Coordinator, nodes: Mapping[int, Query]) -> None:
-        """Give the node its peers; before any channel is assigned."""
+        """Set the node's peers. Must be called before any channel is assigned."""
         self._coordinator = coordinator
         self._nodes = nodes
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
@@ -195,7 +198,7 @@ class StreamingNode:
             self._channels[pchannel] = owned
 
     async def _promote(self, owned: _Owned, term: int) -> None:
-        """Become the owner of a channel that was followed; if that fails, drop its shards."""
+        """Promote a follower to owner. On failure, drop the channel's shards."""
         following, owned.following = owned.following, None
         assert following is not None
         await following.stop()
@@ -213,8 +216,9 @@ class StreamingNode:
             await (following or await self._begin_to_follow(pchannel)).prove()
 
     async def _begin_to_follow(self, pchannel: str) -> Following:
-        """Starts from nothing: what may still be here from when this node owned the channel is dropped, as it need not
-        have been told that it no longer does."""
+        """Start following from scratch, dropping any state from owning the channel: the node may have missed its
+        resignation.
+        """
         if not isinstance(self._log, SharedLog):
             raise UnsupportedError("following a channel whose log is not shared")
         record = await fetch_channel(self._storage.meta, pchannel)
@@ -240,17 +244,19 @@ class StreamingNode:
             await self._forget(pchannel)
 
     def _lose(self, channel: Channel) -> None:
-        """A follower cannot read on where it stopped: drop its shards."""
+        """Drop the shards of a follower that cannot resume reading the WAL."""
         self._let_go(channel, lambda owned: owned.following is not None)
 
     def fenced(self, channel: Channel) -> None:
-        """A higher term has opened the log: drop the shards, which are outdated, unless that term is this node's own
-        and is being opened here."""
+        """Drop a fenced channel's stale shards, unless this node itself is opening the higher term."""
         self._let_go(channel, lambda owned: not owned.channel.is_owned and not self._opening[channel.pchannel].locked())
 
     def _let_go(self, channel: Channel, is_stale: Callable[[_Owned], bool]) -> None:
-        """Drop a channel soon, if `is_stale` still holds then. This may be called late, by the last append of a channel
-        that was dropped long ago; a newer one of the same name stays."""
+        """Drop a channel in the background, if `is_stale` still holds then.
+
+        The last append of a channel that was dropped long ago may call this late; a newer channel of the same name is
+        kept.
+        """
 
         async def forget() -> None:
             owned = self._channels.get(channel.pchannel)
@@ -268,9 +274,11 @@ class StreamingNode:
         return _Owned(channel, delegator, evidence)
 
     async def _current_term(self, channel: Channel) -> int:
-        """The highest term in which a write can have been acknowledged. When a higher one was given to this node, it is
-        still being opened here and has acknowledged nothing, so reads go on; opening can take long, on a full disk for
-        instance."""
+        """Return the highest term in which a write can have been acknowledged.
+
+        A higher term assigned to this node is still opening here and has acknowledged nothing, so reads continue.
+        Opening can take long, for example on a full disk.
+        """
         pchannel = channel.pchannel
         if channel.follows:
             await self._prove(channel)
@@ -285,9 +293,11 @@ class StreamingNode:
         return 0 if stored is None else stored.record.term
 
     async def _prove(self, channel: Channel) -> None:
-        """Wait until a followed channel holds everything that was acknowledged. UnavailableError when it is no longer
-        followed, also when that happened while this waited: then it applied nothing more, and what a newer one of the
-        same name holds does not count."""
+        """Wait until a followed channel has applied every acknowledged write.
+
+        Raises UnavailableError if it is no longer followed, even if that happened during the wait: it then stopped
+        applying records, and a newer channel of the same name does not count.
+        """
         await self._following(channel).prove()
         self._following(channel)
 
@@ -324,8 +334,10 @@ class StreamingNode:
         channel.own(term, writer)
 
     async def _load_shards(self, channel: Channel) -> None:
-        """Read every shard of the channel from its manifest. Reads of a loaded collection wait until the coordinator
-        has said which segments to serve."""
+        """Load the channel's shards from their manifests.
+
+        Reads of loaded collections wait for the coordinator's target.
+        """
         manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
         loads = {stored.record.collection_id for stored in await fetch_all(self._storage.meta, LoadRecord, LOADS)}
         for stored in await fetch_all(self._storage.meta, Collection, COLLECTIONS):
@@ -359,7 +371,7 @@ class StreamingNode:
         return Shard(head.manifest, collection.schema, committed=True, replay_after=_replay_after(head.pointer.record))
 
     async def _take_newest(self, channel: Channel) -> None:
-        """The manifests as the last owner left them."""
+        """Install the manifests that the previous owner committed."""
         manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
         for vchannel, shard in list(channel.shards.items()):
             if shard.quarantine:
@@ -378,7 +390,7 @@ class StreamingNode:
             channel.apply(decode_record(data), position)
 
     def new_shard(self, change: ShardChange, before: Position) -> Shard:
-        """The shard of a create record that stands right after `before`."""
+        """Create the shard for a creation record that directly follows `before`."""
         assert change.schema is not None
         manifest = Manifest(vchannel=change.vchannel, collection_id=change.collection_id, version=0, token="", term=0)
         return Shard(manifest, change.schema, committed=False, replay_after=before)
@@ -396,23 +408,23 @@ class StreamingNode:
             await owned.channel.close()
 
     async def close(self) -> None:
-        """Finish what is being appended and release every log."""
+        """Finish the pending appends and close every WAL."""
         for pchannel in sorted(self._channels):
             await self._forget(pchannel)
 
     def is_open(self, pchannel: str) -> bool:
-        """Whether this node takes writes for the channel now."""
+        """Return whether this node accepts writes for the channel now."""
         owned = self._channels.get(pchannel)
         return owned is not None and owned.channel.is_owned
 
     def is_following(self, pchannel: str) -> bool:
-        """Whether this node serves the channel without owning it."""
+        """Return whether this node serves the channel as a follower."""
         owned = self._channels.get(pchannel)
         return owned is not None and owned.following is not None
 
     @property
     def owned(self) -> list[str]:
-        """Channels this node takes writes for, sorted."""
+        """The sorted channels for which this node accepts writes."""
         return sorted(pchannel for pchannel in self._channels if self.is_open(pchannel))
 
     def _owned(self, vchannel: str) -> _Owned:
@@ -439,8 +451,11 @@ class StreamingNode:
         return await self._owned(write.vchannel).channel.write(write)
 
     async def _know_schema(self, vchannel: str, version: int) -> None:
-        """Learn from the catalog what the log has not told: a follower may be behind; and an owner that took the
-        channel over in the middle of a definition finds its record below what is flushed, and in the catalog later."""
+        """Fetch a newer schema from the catalog if the WAL has not delivered it.
+
+        A follower may be lagging. An owner that took over during a DDL operation skips its record, which is already
+        flushed, and the catalog gets the schema only later.
+        """
         shard = self._owned(vchannel).channel.shard(vchannel)
         if version > shard.schema.version:
             stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
@@ -452,7 +467,7 @@ class StreamingNode:
         return await self._owned(read.vchannel).delegator.search(read)
 
     def repeat(self, read: ShardRead) -> ShardRepeat | None:
-        """See `nodes.repeats`."""
+        """Prepare a search of a shard (`protocols.prepared_search`)."""
         vchannel, pchannel = read.vchannel, pchannel_of(read.vchannel)
         owned = self._channels.get(pchannel)
         shard = None if owned is None else owned.channel.shards.get(vchannel)
@@ -489,7 +504,7 @@ class StreamingNode:
         self._terms.accept(target.coordinator_term)
         owned = self._owned(target.manifest.vchannel)
         if owned.following is not None:
-            # The view may begin only when this follower has applied everything that the manifest covers.
+            # The view can be served only once this follower has applied everything that the manifest covers.
             await owned.following.reach(target.manifest.flushed_through)
         try:
             shard = self._owned(target.manifest.vchannel).channel.shard(target.manifest.vchannel)
@@ -543,18 +558,18 @@ class StreamingNode:
         return FlushReply(shard.last_timestamp, shard.last_position, is_sealing=shard.has_unflushed)
 
     def check_room(self, shard: Shard) -> None:
-        """Refuse a write for want of memory or disk, before it is stamped."""
+        """Reject a write, before it is timestamped, if memory or disk space is short."""
         if shard.growing_bytes > self._limits.growing_bytes_stop:
             raise OverloadedError(f"{shard.vchannel} holds too much growing data; it is being sealed")
         if shortage := self._room.shortage():
             raise shortage
 
     def pause_s(self, size_bytes: int) -> float:
-        """How long writes of this size are to wait, as memory runs short."""
+        """Return the backpressure delay for writes of this size."""
         return self._room.pause_s(size_bytes)
 
     def batch_applied(self, shards: list[Shard]) -> None:
-        """Seal growing segments that are full; have those that stay small sealed after a time without writes."""
+        """Seal full growing segments, and start an idle timer for the others."""
         for shard in shards:
             if self._is_full(shard) or shard.deletes.count >= self._limits.deletes_max:
                 self._start_flush(shard)
@@ -572,14 +587,14 @@ class StreamingNode:
             self._start_flush(shard)
 
     def _start_flush(self, shard: Shard) -> None:
-        """Have everything applied so far sealed, by the shard's one flush task."""
+        """Have the shard's single flush task seal everything applied so far."""
         running = shard.vchannel in self._flush_through
         self._flush_through[shard.vchannel] = shard.last_position
         if not running:
             self._storage.runtime.tasks.spawn(self._flush_all(shard.vchannel), name=f"flush {shard.vchannel}")
 
     async def _flush_all(self, vchannel: str) -> None:
-        """Flush until everything that was asked for is sealed, then truncate the log below it."""
+        """Flush until the requested position is sealed, then truncate the WAL below it."""
         try:
             while not await self._flush_once(vchannel):
                 await self._storage.runtime.clock.sleep(FLUSH_RETRY_S)
@@ -587,7 +602,7 @@ class StreamingNode:
             del self._flush_through[vchannel]
 
     async def _flush_once(self, vchannel: str) -> bool:
-        """One attempt to flush, commit and truncate; False when it should be repeated later."""
+        """Try once to flush, commit and truncate. Return False if it should be retried later."""
         try:
             owned = self._owned(vchannel)
             shard = owned.channel.shard(vchannel)
@@ -602,7 +617,7 @@ class StreamingNode:
                 await self._release_log(owned)
         except FencedError as error:
             self._events.warning("flush.failed", shard=vchannel, error=error.message)
-            # If this node opens the channel under a newer term, or has done so, what is left is flushed under that one.
+            # If this node reopens or has reopened the channel, the rest is flushed under the newer term.
             return owned.channel.is_owned and owned.channel.term == term
         except (CorruptedError, ObjectNotFoundError) as error:
             self._events.error("flush.failed", shard=vchannel, error=error.message)
@@ -624,7 +639,7 @@ class StreamingNode:
         return shard.active.size_bytes >= self._limits.growing_bytes_max
 
     async def _try_release(self, owned: _Owned) -> None:
-        """Without a flush: where nothing is written, definitions alone fill the log."""
+        """Truncate the WAL without a flush, since DDL records alone can fill an otherwise idle channel."""
         try:
             with contained(self._storage.runtime.tasks, f"truncation of {owned.channel.pchannel}"):
                 await self._release_log(owned)
@@ -632,7 +647,7 @@ class StreamingNode:
             self._events.info("log.not_released", pchannel=owned.channel.pchannel, error=error.message)
 
     async def _release_log(self, owned: _Owned) -> None:
-        """Move the start of replay over what committed manifests cover, then truncate below it."""
+        """Advance the replay position past what committed manifests cover, then truncate the WAL below it."""
         channel, meta = owned.channel, self._storage.meta
         async with owned.releasing:
             position = replay_position(list(channel.shards.values()), channel.applied)

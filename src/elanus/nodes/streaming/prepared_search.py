@@ -1,8 +1,8 @@
-"""A search of a shard again, with other vectors, at once: see `nodes.repeats`.
+"""Prepared searches of a shard (see `protocols.prepared_search`).
 
-It is `delegate` for the usual case: the read is of the last applied moment, what is known of the owner is young enough,
-and one query node of this process has the sealed rows, with all deletes. As nothing here waits, the whole search sees
-the shard as it is at that moment, and needs no pin.
+This is the fast path of `delegator` for the common case: the read is at the last applied timestamp, the term check is
+recent enough, and one in-process query node has the sealed segments with all deletes. Nothing here awaits, so the
+search sees a consistent shard without pinning a view.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from elanus.search.prepared import Ready, SearchAgain, all_hits
 
 
 class Searchers(NamedTuple):
-    """Who searches a shard: query nodes what is sealed, `execution` what grows, with the indexes of `interims`."""
+    """A shard's searchers: query `nodes` for sealed segments, and `execution` with `interims` for growing ones."""
 
     nodes: Mapping[int, Query]
     execution: Execution
@@ -38,8 +38,7 @@ class Searchers(NamedTuple):
 
 
 class _Sealed(NamedTuple):
-    """The sealed segments of which a row may be found: how many there are, how many are ruled out, and who searches
-    them, if there is any."""
+    """The counts of searched and pruned sealed segments, and their prepared search if any is searched."""
 
     searched_count: int
     ruled_out_count: int
@@ -47,8 +46,10 @@ class _Sealed(NamedTuple):
 
 
 class ShardAgain:
-    """Holds as long as the shard is served from the same sealed segments, by the same schema. The shard is given anew
-    each time, so that nobody holds on to one that this node has given up, nor to rows that have grown there."""
+    """A shard's prepared search, valid while the sealed segments and the schema are unchanged.
+
+    The shard is passed on each call, so that this never keeps a released shard or its growing rows alive.
+    """
 
     def __init__(self, searchers: Searchers, shard: Shard, view: View, read: ShardRead, sealed: _Sealed) -> None:
         assert read.vector is not None
@@ -65,7 +66,7 @@ class ShardAgain:
         self._growing = SearchAgain(searchers.execution, read, shard.schema)
 
     def plan(self, shard: Shard, evidence: Evidence, queries: np.ndarray, loop_time: LoopTime) -> Ready | Refusal:
-        """See `nodes.repeats.ShardRepeat`."""
+        """See `protocols.prepared_search.ShardRepeat`."""
         view, timestamp = shard.view, shard.last_timestamp
         if view is None or self._is_outdated(shard, view):
             return Refusal.OUTDATED
@@ -106,14 +107,14 @@ class ShardAgain:
 
 
 def shard_again(searchers: Searchers, shard: Shard, read: ShardRead) -> ShardAgain | None:
-    """What answers the read again; None where it can't take the short way now."""
+    """Prepare a search of the shard, or return None if it must take the general path for now."""
     view = shard.view
     if view is None or shard.dropped or read.schema_version != shard.schema.version:
         return None
     visibility = visibility_of(shard, view, read, shard.last_timestamp)
     needed = view.ranges.needed(parse_filter(read.filter, shard.schema, read.templates, read.timezone, read.casts))
     if any(entry.timestamp_min > visibility.timestamp for entry in needed):
-        return None  # Soon it will be seen.
+        return None  # A segment is about to become visible.
     narrowed = msgspec.structs.replace(
         read, partition_ids=visibility.partition_ids, dropped_partition_ids=visibility.dropped_partitions
     )
@@ -128,9 +129,9 @@ def shard_again(searchers: Searchers, shard: Shard, read: ShardRead) -> ShardAga
 def _segments_again(
     nodes: Mapping[int, Query], view: View, entries: Sequence[SegmentEntry], read: ShardRead
 ) -> SegmentRepeat | None:
-    """The repeat of the query node that has them all; None where there is no such one in this process."""
+    """Prepare the search on the one in-process query node that has all these segments, or return None."""
     if len(entries) > 1 and any(entry.regions for entry in entries):
-        return None  # Which of them are opened depends on the vector: see `search.nearness`.
+        return None  # Pruning depends on the query vector: see `search.vector_pruning`.
     places = {view.locations[entry.segment_id] for entry in entries}
     node_id, *others = places.pop()
     node = nodes.get(node_id)

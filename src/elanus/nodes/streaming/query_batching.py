@@ -1,8 +1,7 @@
-"""How delegators ask query nodes: each for itself, or those of one read of several shards together.
+"""How delegators call query nodes: individually, or batched across the shards of one read.
 
-Together, what is asked of the same query node at about the same time goes there in one call, which costs less than
-many. Only parts of one read do so: a call is answered when the slowest of its parts is, and no read should wait for
-others.
+Batching sends near-simultaneous requests for the same query node in one call, which is cheaper than many. Only parts of
+the same read are batched, because a call returns with its slowest part, and reads should not wait for each other.
 """
 
 from __future__ import annotations
@@ -23,23 +22,23 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 TURNS: Final = 2
-"""So many turns of the event loop the first part waits for others: a shard that has growing rows, too, or several nodes
-to ask, asks a turn later than one that has not."""
+"""Event loop iterations that the first part waits for others.
+
+A shard with growing rows or several nodes to call issues its request one iteration later than other shards.
+"""
 
 
 class Asking:
-    """How a delegator asks query nodes: by a call of its own for each read."""
+    """Calls query nodes with one call per read."""
 
     def search(self, node: Query, read: SegmentRead) -> Awaitable[Hits]:
-        """The node's hits."""
         return node.search(read)
 
     def query(self, node: Query, read: SegmentRead) -> Awaitable[Found]:
-        """What the node finds."""
         return node.query(read)
 
     def before(self, growing: Callable[P, Awaitable[R]]) -> Callable[P, Awaitable[R]]:
-        """`growing`, which reads what is here, once query nodes are at work."""
+        """Wrap the local read `growing` so that it starts after the calls to the query nodes are sent."""
         return growing
 
 
@@ -47,19 +46,19 @@ ALONE: Final = Asking()
 
 
 class _Part(NamedTuple):
-    """What another shard asks of the same node, and what will hold the answer."""
+    """Another shard's read on the same node, and the future for its result."""
 
     read: SegmentRead
     answer: asyncio.Future[Any]
 
 
 class Together(Asking):
-    """For the shards of one read, which end together: whoever asks a node first asks for the others, too."""
+    """Batches the calls of one read's shards: the first shard to call a node sends the others' reads too."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._waiting: dict[Query, list[_Part]] = {}
-        """By node that will be asked soon, what goes along with the first part."""
+        """For each node about to be called, the parts to send with the first one."""
 
     def search(self, node: Query, read: SegmentRead) -> Awaitable[Hits]:
         return cast("Awaitable[Hits]", self._ask(node, read))
@@ -71,7 +70,7 @@ class Together(Asking):
         async def later(*positional: P.args, **named: P.kwargs) -> R:
             while self._waiting:
                 await self._clock.sleep(0)
-            await self._clock.sleep(0)  # Sockets are written between two turns of the loop.
+            await self._clock.sleep(0)  # Sockets are written between event loop iterations.
             return await growing(*positional, **named)
 
         return later
@@ -96,7 +95,7 @@ class Together(Asking):
         return own
 
     async def _answers(self, node: Query, read: SegmentRead, others: Sequence[_Part]) -> Sequence[ReadAnswer]:
-        """The answer to the read, and those to what others have asked by the time that it is sent."""
+        """Wait for other parts to join, then return the results of `read` and of `others`."""
         try:
             for _ in range(TURNS):
                 await self._clock.sleep(0)
@@ -107,5 +106,5 @@ class Together(Asking):
         reads = SegmentReads.of([read, *(part.read for part in others)])
         try:
             return await node.read_segments(reads)
-        except NotOfferedError:  # It is of an older release.
+        except NotOfferedError:  # The node runs an older release.
             return await asked_each(node, reads)

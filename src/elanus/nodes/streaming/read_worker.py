@@ -1,5 +1,4 @@
-"""The streaming nodes of a store with mirrors: the owner's, and a mirror's, which follows every channel that it serves
-and never owns one."""
+"""The streaming nodes of a store with read workers: the primary's, and a worker's, which only follows channels."""
 
 from __future__ import annotations
 
@@ -14,11 +13,11 @@ from elanus.nodes.streaming.shard import Shard
 from elanus.wal.worker_feed import FedLog
 
 REACH_S_MAX: Final = 1.0
-"""So long may whoever wrote wait for a mirror that lags."""
+"""How long a write waits for a lagging worker to apply it."""
 
 
 class OriginStreamingNode(StreamingNode):
-    """Tells the followers of its log what it has applied."""
+    """The primary's streaming node, which tells its WAL's followers what it has applied."""
 
     def batch_applied(self, shards: list[Shard]) -> None:
         super().batch_applied(shards)
@@ -33,23 +32,23 @@ class OriginStreamingNode(StreamingNode):
 
 
 class ReadWorkerStreamingNode(StreamingNode):
-    """See the module's head."""
+    """A read worker's streaming node, which follows the channels that it serves."""
 
     def is_serving(self, vchannel: str) -> bool:
-        """Whether reads of the shard are answered here."""
+        """Return whether this worker serves reads of the shard."""
         owned = self._channels.get(pchannel_of(vchannel))
         shard = None if owned is None else owned.channel.shards.get(vchannel)
         return shard is not None and shard.view is not None and not shard.dropped
 
     async def reach(self, vchannel: str, position: Position) -> None:
-        """Wait a little until everything through `position` is applied, where the shard is served."""
+        """If the shard is served here, wait briefly until everything through `position` is applied."""
         owned = self._channels.get(pchannel_of(vchannel))
         if owned is not None and owned.following is not None and self.is_serving(vchannel):
             with suppress(UnavailableError, TimeoutError):
                 await self._storage.runtime.tasks.timeout(REACH_S_MAX, owned.following.reach(position))
 
     async def set_target(self, target: ShardTarget) -> None:
-        """A manifest of a shard that is not to be served tells which growing rows are sealed: they are let go."""
+        """Set a shard's target. For an unloaded shard, free the growing rows that its manifest has sealed."""
         if not target.loaded:
             owned, manifest = self._owned(target.manifest.vchannel), target.manifest
             if owned.following is not None:

@@ -1,17 +1,17 @@
-"""One shard as its delegator holds it: growing segments, recent deletes, and the view that reads are served from.
+"""A shard's state on its delegator: growing segments, recent deletes, and the view that serves reads.
 
-State, changed only by the owner's one task, between awaits:
+The state is changed only by the owner's single task, between awaits:
 
-- `active` takes new rows; `sealing` holds older growing segments on their way into files; both are served.
-- `manifest` is the newest committed one known here. `view` is what reads see: a manifest all of whose segments are
-  loaded, with the growing segments above its `flushed_through`. A read pins the view it starts on.
-- `awaited` tells that a view is on its way (the collection is loaded), so that reads wait instead of failing.
-- `committed`: the catalog knows the shard. `replay_after`: the log above it is still needed for this shard.
-- `deletes` keeps delete records above `view.manifest.flushed_through`, for query nodes that must catch up.
+- `active` receives new rows; `sealing` holds older growing segments that are being flushed. Both are served.
+- `manifest` is the newest committed manifest known here. `view` is what reads see: a manifest whose segments are all
+  loaded, plus the growing segments above its `flushed_through`. A read pins the view that it starts on.
+- `awaited` means that the collection is loaded and a view is coming, so reads wait instead of failing.
+- `committed` means that the catalog knows the shard. The shard still needs the WAL above `replay_after`.
+- `deletes` retains the delete records above `view.manifest.flushed_through`, for query nodes that must catch up.
 
-Invariants: each row version is in exactly one of the view's sealed segments or in its growing part, because the swap to
-a manifest M drops exactly the growing segments that end at or below M.flushed_through, and a flush seals whole growing
-segments only. Nothing is dropped before that swap, except where no view is served at all.
+Invariant: each row version is in exactly one of the view's sealed or growing segments. Swapping to a manifest M drops
+exactly the growing segments that end at or below M.flushed_through, and a flush seals only whole growing segments.
+Nothing is dropped before that swap, unless no view is being served.
 """
 
 from __future__ import annotations
@@ -39,27 +39,29 @@ from elanus.segment.growing import GrowingSegment
 from elanus.segment.reader import filled_in
 
 SCHEMA_STEPS_MAX: Final = 8
-"""Changes of the schema that are remembered: whoever knows only an older one asks the coordinator."""
+"""Schema changes to remember. A proxy with an even older schema must refetch it from the coordinator."""
 
 
 @dataclass(frozen=True, slots=True)
 class SchemaStep:
-    """What has changed with a version of the schema: the names that came or went, and the ids that went."""
+    """One schema version's changes: the field names added or removed, and the removed ids."""
 
     version: int
     names: frozenset[str]
     gone_ids: frozenset[int]
 
     def touches(self, read: ShardRead) -> bool:
-        """Whether the read may mean something that has changed. A name counts wherever it stands in a filter: under it
-        the dynamic field may have been meant, or now be."""
+        """Return whether the change may affect the read's meaning.
+
+        Any occurrence of a name in a filter counts, since it may have referred, or may now refer, to the dynamic field.
+        """
         return not self.gone_ids.isdisjoint(read.field_ids) or any(
             name in text for text in read.filters for name in self.names
         )
 
 
 def schema_step(old: CollectionSchema, new: CollectionSchema) -> SchemaStep:
-    """What has changed between them."""
+    """Return the difference between two schema versions."""
     before, after = ({(one.name, one.field_id): one for one in schema.fields} for schema in (old, new))
     changed = [one for key, one in (before | after).items() if key not in before or key not in after]
     names = frozenset(one.part_name if one.struct_name else one.name for one in changed)
@@ -68,8 +70,11 @@ def schema_step(old: CollectionSchema, new: CollectionSchema) -> SchemaStep:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What a read is served from; `with view:` pins it meanwhile. `locations`: segment id to the nodes that have it.
-    `partition_ids` None: all are loaded. `ranges`, `regions`: of the manifest's segments."""
+    """The segments that serve a read; `with view:` pins it.
+
+    `locations`: the nodes that hold each segment. `partition_ids` is None if all are loaded. `ranges` and `regions` are
+    the pruning statistics of the manifest's segments.
+    """
 
     manifest: Manifest
     locations: dict[int, tuple[int, ...]]
@@ -85,12 +90,12 @@ class View:
 
     @property
     def is_pinned(self) -> bool:
-        """Whether a read is running on it."""
+        """Whether a read is using this view."""
         return self.pins[0] > 0
 
     @property
     def is_growing(self) -> bool:
-        """Whether some of its rows are not sealed."""
+        """Whether the view has growing rows."""
         return any(segment.row_count for segment in self.growing)
 
     def __enter__(self) -> View:
@@ -102,7 +107,7 @@ class View:
 
 
 class Shard:
-    """See the module's head."""
+    """Applies a shard's WAL records and maintains its view."""
 
     def __init__(
         self, manifest: Manifest, schema: CollectionSchema, *, committed: bool, replay_after: Position
@@ -110,7 +115,7 @@ class Shard:
         self.vchannel = manifest.vchannel
         self.schema = schema
         self._steps: tuple[SchemaStep, ...] = ()
-        """The last ones, oldest first."""
+        """The most recent schema changes, oldest first."""
         self.manifest = manifest
         self.committed = committed
         self.intent_id = manifest.intent_id
@@ -131,14 +136,14 @@ class Shard:
         """Why the coordinator serves no view although the collection is loaded."""
         self._given_up = False
         self._turned = asyncio.Event()
-        """Set, and replaced, whenever `view`, `awaited` or `_given_up` has changed."""
+        """Set and replaced whenever `view`, `awaited` or `_given_up` changes."""
         self._dropped_through = manifest.flushed_through
-        """No rows from here or below are in memory: what an owner replays begins above its first manifest."""
+        """No rows at or below this position are in memory; an owner's replay starts above its first manifest."""
         self._old_views: list[View] = []
 
-    # --- the log, applied -------------------------------------------------------------------------------------------
+    # --- applying the WAL -------------------------------------------------------------------------------------------
     def apply(self, record: WriteRecord, position: Position) -> None:
-        """Apply a durable write. What can be refused was refused before it was stamped."""
+        """Apply a durable write. All validation happened before it was timestamped."""
         check(record.timestamp > self.last_timestamp, f"{self.vchannel}: timestamp {record.timestamp} does not rise")
         if record.delete_keys is not None:
             self._apply_deletes(record.delete_keys, record, position)
@@ -196,11 +201,12 @@ class Shard:
             raise QuarantinedError(f"shard {self.vchannel} is quarantined: {self.quarantine}")
 
     def recall(self, change: ShardChange) -> None:
-        """Apply a change whose record this owner has not replayed.
+        """Apply a change whose record this owner did not replay.
 
-        This happens when the owner before died after the change was logged and flushed, and before the catalog had it.
-        The manifest covers the record, so the next owner does not replay it, and the catalog does not tell of it yet.
-        The coordinator finishes the change and sends it again, which is when this is called."""
+        This happens if the previous owner crashed after the change was logged and flushed, but before the catalog had
+        it. The manifest covers the record, so the next owner skips it, and the catalog does not reflect it yet. The
+        coordinator resends the change when it completes the intent, which leads here.
+        """
         match change.kind:
             case ChangeKind.CREATE_PARTITION:
                 self.partition_ids.update(set(change.partition_ids) - self.dropped_partitions)
@@ -214,8 +220,10 @@ class Shard:
         self.partition_ids -= self.dropped_partitions
 
     def check_schema(self, schema: CollectionSchema) -> None:
-        """Refuse a schema with a field that rows cannot get: logged, it would end this owner, and each that replays
-        it. BadParameterError."""
+        """Raise BadParameterError if a new field cannot be filled in for existing rows.
+
+        Once logged, such a schema would crash this owner and every owner that replays it.
+        """
         known = {one.field_id for one in self.schema.fields}
         for one in schema.fields:
             if one.field_id not in known:
@@ -226,9 +234,11 @@ class Shard:
                     raise BadParameterError(f"field {one.name} cannot be added to rows: {reason}") from error
 
     def _alter_schema(self, schema: CollectionSchema) -> None:
-        """Rows written before read the new fields' defaults or nulls. In a replay, which begins with the newest schema
-        of the catalog, an older one changes nothing. What a field that goes holds stays with the rows that are here,
-        for reads under way."""
+        """Adopt a newer schema; existing rows get the new fields' defaults or nulls.
+
+        Older versions are ignored, as in a replay, which starts from the catalog's newest schema. A dropped field's
+        data stays in memory for in-flight reads.
+        """
         if schema.version > self.schema.version:
             self._steps = (*self._steps, schema_step(self.schema, schema))[-SCHEMA_STEPS_MAX:]
             self.schema = schema
@@ -236,12 +246,14 @@ class Shard:
                 segment.extend_schema(schema)
 
     def learn_schema(self, schema: CollectionSchema) -> None:
-        """Go over to what the catalog has, ahead of the log or where its record came to nobody's notice."""
+        """Adopt the catalog's schema, when it is ahead of the WAL or its record was skipped."""
         self._alter_schema(schema)
 
     def check_meaning(self, read: ShardRead) -> None:
-        """Refuse a read that may mean something else than it did when the proxy looked up its names. Whatever hasn't
-        changed since is read as always, so that a change holds up no other read. SchemaChangedError."""
+        """Raise SchemaChangedError if the read's field names may mean something else than when the proxy resolved them.
+
+        Reads that use only unchanged fields proceed, so a schema change does not delay them.
+        """
         if read.schema_version in (self.schema.version, ANY_SCHEMA):
             return
         since = [step for step in self._steps if step.version > read.schema_version]
@@ -263,7 +275,7 @@ class Shard:
 
     # --- growing segments -------------------------------------------------------------------------------------------
     def growing(self) -> tuple[GrowingSegment, ...]:
-        """All growing segments, oldest first."""
+        """Return all growing segments, oldest first."""
         return (*self.sealing, self.active)
 
     def freeze(self) -> None:
@@ -275,7 +287,7 @@ class Shard:
         self._show_growing()
 
     def _show_growing(self) -> None:
-        """The view is read from the growing segments that there are now."""
+        """Update the view to the current growing segments."""
         if self.view is not None:
             view = self.view
             growing = self._growing_above(view.manifest.flushed_through)
@@ -286,16 +298,16 @@ class Shard:
 
     @property
     def growing_bytes(self) -> int:
-        """Size of all growing rows."""
+        """The total size of the growing rows."""
         return sum(segment.size_bytes for segment in self.growing())
 
     @property
     def has_unflushed(self) -> bool:
-        """Whether the log holds something of this shard that its committed manifest does not cover."""
+        """Whether the WAL has records of this shard that its committed manifest does not cover."""
         return self.last_position > self.manifest.flushed_through
 
     def written_since(self, keys: Column, timestamp: int) -> bool:
-        """Whether one of `keys` was, or may have been, written after `timestamp`."""
+        """Return whether one of `keys` was, or may have been, written after `timestamp`."""
         if timestamp < self._known_since():
             return True
         for segment in self.growing():
@@ -305,13 +317,13 @@ class Shard:
         return self.deletes.touches_since(keys.values, timestamp)
 
     def _known_since(self) -> int:
-        """Writes above this timestamp are all still in memory here."""
+        """Return the timestamp above which all writes are still in memory."""
         served = self.view.manifest if self.view is not None else self.manifest
         return served.timestamp_max
 
     # --- manifests and views ----------------------------------------------------------------------------------------
     def install(self, manifest: Manifest) -> None:
-        """Note a committed manifest. Growing data it covers stays until a view of it is served."""
+        """Record a committed manifest. The growing data that it covers stays until a view of it is served."""
         check(manifest.version >= self.manifest.version, f"{self.vchannel}: manifest goes back")
         self._cut(manifest)
         self.replay_after = self.manifest.flushed_through if self.committed else manifest.flushed_through
@@ -321,9 +333,11 @@ class Shard:
             self._drop_through(manifest.flushed_through)
 
     def _cut(self, manifest: Manifest) -> None:
-        """Split a growing segment at the position up to which the manifest holds rows. The owner closed its own segment
-        there; a follower learns of the position only afterwards. Timestamps rise with positions, so they tell which
-        rows are below it."""
+        """Split the active growing segment at the manifest's `flushed_through`.
+
+        The owner froze its segment there, but a follower learns the position only afterwards. Timestamps increase with
+        positions, so they identify the rows below it.
+        """
         active, through = self.active, manifest.timestamp_max
         if not active.row_count or active.timestamp_min > through:
             return
@@ -336,7 +350,7 @@ class Shard:
         self._show_growing()
 
     def serve(self, target: ShardTarget) -> None:
-        """Swap the view, in one assignment, to a manifest whose segments are loaded where the target says."""
+        """Atomically swap the view to a manifest whose segments are loaded at the target's locations."""
         if not target.loaded:
             self._retire()
             self.view = None
@@ -355,8 +369,7 @@ class Shard:
         self._drop_through(manifest.flushed_through)
 
     def _drop_through(self, position: Position) -> None:
-        """Drop rows and deletes up to `position`, which the manifest holds. An older manifest can no longer be
-        served."""
+        """Drop the flushed rows and deletes up to `position`. Older manifests can no longer be served."""
         self._dropped_through = max(self._dropped_through, position)
         self.sealing = [segment for segment in self.sealing if segment.last_position > position]
         self.deletes.drop_through(position)
@@ -367,12 +380,12 @@ class Shard:
         self._tell()
 
     def expect(self, awaited: bool) -> None:
-        """Whether a view is on its way."""
+        """Set whether a view is expected, which makes reads wait for it."""
         self.awaited = awaited
         self._tell()
 
     def give_up(self) -> None:
-        """This node holds the shard no more: whoever waits for a view has to ask another one."""
+        """Mark the shard as released by this node, so that reads waiting for a view go elsewhere."""
         self._given_up = True
         self._tell()
 
@@ -381,8 +394,10 @@ class Shard:
         turned.set()
 
     async def wait_view(self) -> None:
-        """Return once there is a view, or when none is to be expected, because the collection is not loaded.
-        ChannelNotAvailableError when the shard is given up meanwhile."""
+        """Wait until there is a view, or none is expected because the collection is not loaded.
+
+        Raises ChannelNotAvailableError if the shard is released meanwhile.
+        """
         while self.view is None and self.awaited:
             if self._given_up:
                 raise ChannelNotAvailableError(self.vchannel)
@@ -394,11 +409,10 @@ class Shard:
             self._old_views.append(self.view)
 
     def pin(self) -> AbstractContextManager[View | None]:
-        """The view now served, kept alive for one read."""
+        """Return a context manager that pins the current view for one read."""
         return nullcontext() if self.view is None else self.view
 
     def status(self) -> ShardStatus:
-        """What the owner reports about the shard."""
         counts: dict[int, int] = {}
         for segment in self.growing():
             if segment.last_position > self.manifest.flushed_through:

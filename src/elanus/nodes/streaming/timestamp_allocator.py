@@ -1,9 +1,9 @@
-"""Timestamps of one channel: strictly rising, near the clock, inside a window the coordinator has granted.
+"""A channel's timestamps: strictly increasing, close to the clock, and within a window granted by the coordinator.
 
-The window's end lies below the oracle's persisted bound, so nothing ever repeats; rising across owners of the channel
-comes from the floor, which an opener sets above everything in manifests and replay, and only then asks for a window.
+The window ends below the oracle's persisted bound, so timestamps never repeat. The floor keeps them increasing across
+owners: a new owner raises it above everything in the manifests and the replay before it requests a window.
 
-The clock here and the coordinator's may differ by any amount. One that is ahead of the window is not followed.
+The local clock may differ from the coordinator's by any amount. It is ignored while it is ahead of the window.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from elanus.model.timestamp import compose
 from elanus.nodes.protocols.contracts import Coordinator, Range
 
 _FAR: Final = compose(24 * 60 * 60 * 1000)
-"""No two clocks of a cluster are a day apart."""
+"""Assumed upper bound on clock skew within a cluster: one day."""
 
 
 class Stamps:
-    """One per channel, used by its appender alone; readers only raise the floor."""
+    """A channel's timestamp allocator. Only the appender allocates; reads merely raise the floor."""
 
     def __init__(self, clock: Clock, coordinator: Coordinator) -> None:
         self._clock = clock
@@ -31,23 +31,23 @@ class Stamps:
 
     @property
     def last(self) -> int:
-        """No later record gets a timestamp at or below it."""
+        """The floor: every later record gets a higher timestamp."""
         return self._last
 
     def raise_floor(self, timestamp: int) -> None:
-        """Every later timestamp is above this one."""
+        """Make all later timestamps higher than this one."""
         self._last = max(self._last, timestamp)
 
     def is_granted(self, timestamp: int) -> bool:
-        """Whether the oracle is known to have passed `timestamp`."""
+        """Return whether the oracle is known to have passed `timestamp`."""
         return timestamp < self._window.end
 
     def is_far(self, timestamp: int) -> bool:
-        """Whether `timestamp` is ahead of all that clocks may come to while somebody waits."""
+        """Return whether `timestamp` is too far in the future to be worth waiting for."""
         return timestamp > self._soonest(self._clock_timestamp()) + _FAR
 
     async def reserve(self, count: int) -> None:
-        """Make sure `count` timestamps can be drawn now; asks the coordinator when the window has run out."""
+        """Ensure that `count` timestamps can be drawn now, renewing the window if it is exhausted."""
         if self._soonest(self._clock_timestamp()) + count >= self._window.end:
             await self._renew()
             check(
@@ -57,7 +57,7 @@ class Stamps:
         self._clock_limit = self._window.end - count
 
     async def reach(self, timestamp: int) -> None:
-        """Make the oracle's word known that it has passed `timestamp`. UnavailableError when it has not."""
+        """Confirm that the oracle has passed `timestamp`. Raises UnavailableError if it has not."""
         if not self.is_granted(timestamp):
             await self._renew()
         if not self.is_granted(timestamp):
@@ -65,12 +65,14 @@ class Stamps:
 
     async def _renew(self) -> None:
         window = await self._coordinator.allocate_timestamps()
-        if window.end > self._window.end:  # or an answer to somebody who asked later was quicker
+        if window.end > self._window.end:  # otherwise a later request's reply arrived first
             self._window = window
 
     def draw(self) -> int:
-        """The next timestamp; call `reserve` before. It is the clock's time, or, if the clock has left the window
-        since, the number after the last one."""
+        """Return the next timestamp; `reserve` must be called first.
+
+        It is the clock's time, or the last timestamp plus one if the clock has since left the window.
+        """
         now = self._clock_timestamp()
         self._last = self._soonest(now if now < self._clock_limit else 0)
         check(self._last < self._window.end, "more timestamps drawn than reserved")

@@ -1,7 +1,7 @@
-"""Which guarded writes may be in one batch with the writes before them.
+"""Decides whether a guarded write can share a batch with the writes before it.
 
-A guard is compared with what is applied, and a batch is applied after all of it was admitted. So a guarded write joins
-a batch only if nothing in it touches a key that the write replaces. Else it begins the next one.
+A guard is checked against the applied state, but a batch is applied only after all of it was admitted. So a guarded
+write joins a batch only if nothing in it touches a key that the write replaces. Otherwise it starts the next batch.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from elanus.nodes.protocols.contracts import ShardWrite
 from elanus.nodes.streaming.shard import Shard
 
 KEYS_MAX: Final = 4096
-"""A batch that touches more is not looked through."""
+"""A batch with more keys is assumed to conflict."""
 
 
 class TouchedKeys:
-    """Those of one batch."""
+    """The primary keys that one batch writes or deletes."""
 
     def __init__(self, shards: Mapping[str, Shard]) -> None:
         self._shards = shards
@@ -27,7 +27,7 @@ class TouchedKeys:
         self._count = 0
 
     def add(self, write: ShardWrite | None) -> None:
-        """What joins the batch; None for a change of a shard, which touches everything."""
+        """Add a write. None stands for a DDL change, which conflicts with everything."""
         if write is None:
             self._count = KEYS_MAX + 1
             return
@@ -36,7 +36,7 @@ class TouchedKeys:
         self._writes.append(write)
 
     def spare(self, write: ShardWrite) -> bool:
-        """Whether none of the keys that the write replaces is among them."""
+        """Return whether the batch touches none of the keys that the write replaces."""
         if self._count > KEYS_MAX or write.delete_keys is None:
             return False
         for earlier in self._writes:
@@ -49,5 +49,5 @@ class TouchedKeys:
         shard = self._shards.get(write.vchannel)
         if write.delete_keys is not None:
             yield write.delete_keys
-        if write.batch is not None and shard is not None:  # Without a shard the write is about to be refused.
+        if write.batch is not None and shard is not None:  # Without a shard the write will be rejected.
             yield write.batch.columns[shard.schema.primary.field_id]

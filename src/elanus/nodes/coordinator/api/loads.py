@@ -1,4 +1,4 @@
-"""The coordinator's calls about what is loaded, and their rules."""
+"""Coordinator handlers and validation for loading and releasing collections."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from elanus.nodes.coordinator.leader import Leader
 LOAD_WAIT_S: Final = 0.5
 REPLICAS_PROPERTY: Final = "replica.number"
 GROUPS_PROPERTY: Final = "resource_groups"
-"""Of a collection or a database, behind its kind: what a load gets that does not say."""
+"""Load defaults, set as properties with the prefix `collection.` or `database.`."""
 
 
 class QueryViews(Service):
@@ -56,7 +56,7 @@ class QueryViews(Service):
         await self._soon(record.collection_id)
 
     async def serve(self, *loads: LoadRecord) -> None:
-        """Store what of each collection is to be loaded, if there is the memory for every one."""
+        """Store the load records, after checking that each one fits in memory."""
         leader = self.leader
         stored = leader.catalog.loads
         changes = [(stored.get(new.collection_id), new) for new in loads]
@@ -70,8 +70,11 @@ class QueryViews(Service):
             await self.ddl.changed(new.collection_id)
 
     def preset_load(self, record: Collection, of_database: Mapping[str, str]) -> LoadRecord | None:
-        """What is to be loaded once the collection is this, and its database has those properties; None: nothing is, or
-        they say what they said before. What they do not say stays as it is."""
+        """Return the load record that results from changed collection or database properties.
+
+        Returns None if the collection is not loaded or the load properties are unchanged. Unset properties keep their
+        current values.
+        """
         leader = self.leader
         old = leader.catalog.loads.get(record.collection_id)
         if old is None:
@@ -94,7 +97,7 @@ class QueryViews(Service):
         leader = self.leader
         async with self.ddl.exclusive():
             record = leader.catalog.collection(request).record
-            _partition_ids(record, request.partitions)  # refuses a name that none has
+            _partition_ids(record, request.partitions)  # rejects unknown partition names
             old = leader.catalog.loads.get(record.collection_id)
             if old is None:
                 await self.leader.confirm()
@@ -109,7 +112,7 @@ class QueryViews(Service):
         await leader.reconcile(record.collection_id)
 
     async def _soon(self, collection_id: int) -> None:
-        """Give a small load the time to finish before the client asks for its progress."""
+        """Wait briefly so that a small load finishes before the client polls its progress."""
         leader = self.leader
         job = leader.context.runtime.tasks.spawn(leader.reconcile(collection_id), name="load")
         for _ in range(50):
@@ -131,10 +134,12 @@ class QueryViews(Service):
         return replica_replies(leader, record, load.record)
 
 
-# --- which replicas there are to be ---------------------------------------------------------------------------------
+# --- replicas -------------------------------------------------------------------------------------------------------
 def replica_groups(leader: Leader, record: Collection, request: LoadRequest, old: LoadRecord | None) -> tuple[str, ...]:
-    """The resource group of each replica after a load call. What it does not say is as before, or as the properties of
-    the collection have it, or those of its database."""
+    """Return the resource group of each replica after a load request.
+
+    Unspecified values come from the current load, then the collection's properties, then the database's.
+    """
     count, names = request.replica_count, request.resource_groups
     if not names and old is not None and count in (0, old.replica_count):
         return old.group_of_each
@@ -144,7 +149,7 @@ def replica_groups(leader: Leader, record: Collection, request: LoadRequest, old
 
 
 def _groups(count: int, names: tuple[str, ...]) -> tuple[str, ...]:
-    """The group of each of so many replicas, of which there is at least one."""
+    """Return the resource group of each of `count` replicas (at least one)."""
     count = max(1, count)
     if count > REPLICA_COUNT_MAX:
         raise BadParameterError(f"no collection has {count} replicas", expected=f"<= {REPLICA_COUNT_MAX}", actual=count)
@@ -157,8 +162,7 @@ def _groups(count: int, names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _preset(record: Collection, of_database: Mapping[str, str]) -> tuple[str, ...]:
-    """What the properties say of the number of replicas and of their groups: a collection's come before its
-    database's."""
+    """Return the replica count and resource group properties. The collection's override the database's."""
     return tuple(
         record.properties.get(f"collection.{key}") or of_database.get(f"database.{key}", "")
         for key in (REPLICAS_PROPERTY, GROUPS_PROPERTY)
@@ -173,8 +177,10 @@ def _read(preset: tuple[str, ...]) -> tuple[int, tuple[str, ...]]:
 
 
 def check_nodes(leader: Leader, groups: tuple[str, ...]) -> None:
-    """Each replica needs a streaming node, and a query node of its group. The first in the default group may wait for
-    one."""
+    """Check that each replica has a streaming node and a query node in its resource group.
+
+    The first replica in the default group is accepted without one and waits for a node to join.
+    """
     streaming = len(leader.peers.lasting(leader.peers.streaming))
     if len(groups) > max(1, streaming):
         raise RequestError(
@@ -190,7 +196,7 @@ def check_nodes(leader: Leader, groups: tuple[str, ...]) -> None:
 
 
 def replica_replies(leader: Leader, record: Collection, load: LoadRecord) -> tuple[ReplicaReply, ...]:
-    """The replicas of a loaded collection."""
+    """Describe the replicas of a loaded collection."""
     replies = []
     for number, replica in enumerate(leader.placement.replicas(record, load)):
         homes = Counter(leader.node_groups.group_of.get(node_id, DEFAULT_RESOURCE_GROUP) for node_id in replica.nodes)
@@ -212,7 +218,7 @@ def replica_replies(leader: Leader, record: Collection, load: LoadRecord) -> tup
     return tuple(replies)
 
 
-# --- what of a collection is loaded -----------------------------------------------------------------------------------
+# --- loaded partitions and fields -------------------------------------------------------------------------------------
 def _partition_ids(record: Collection, names: tuple[str, ...]) -> tuple[int, ...]:
     by_name = {partition.name: partition.partition_id for partition in record.partitions}
     for name in names:
@@ -222,8 +228,11 @@ def _partition_ids(record: Collection, names: tuple[str, ...]) -> tuple[int, ...
 
 
 def check_loadable(record: Collection, request: LoadRequest, old: LoadRecord | None, groups: tuple[str, ...]) -> None:
-    """Every vector field to be loaded needs an index; what is refreshed must be loaded; with further partitions come no
-    further replicas."""
+    """Validate a load request.
+
+    Each loaded vector field needs an index, a refresh needs a loaded collection, and loading more partitions cannot
+    change the replica count.
+    """
     if request.refresh and old is None:
         raise CollectionNotLoadedError(record.name)
     if request.partitions and old is not None and len(groups) != old.replica_count:
@@ -247,7 +256,7 @@ def check_loadable(record: Collection, request: LoadRequest, old: LoadRecord | N
 def load_record(
     record: Collection, request: LoadRequest, old: LoadRecord | None, groups: tuple[str, ...]
 ) -> LoadRecord:
-    """What is to be served after a load call: partitions add up, a whole load stays whole."""
+    """Return the load record after a request. Partitions accumulate, and a fully loaded collection stays so."""
     partition_ids: tuple[int, ...] | None = None
     if request.partitions and (old is None or old.partition_ids is not None):
         before = old.partition_ids if old is not None and old.partition_ids is not None else ()
@@ -260,7 +269,7 @@ def load_record(
 
 
 def _loaded_field_ids(schema: CollectionSchema, request: LoadRequest) -> tuple[int, ...]:
-    """The fields that are asked for; none named means all, and those added later."""
+    """Return the ids of the fields to load. An empty tuple means all fields, including those added later."""
     names = set(request.load_fields)
 
     def is_asked_for(field: FieldSchema) -> bool:
@@ -273,7 +282,7 @@ def _loaded_field_ids(schema: CollectionSchema, request: LoadRequest) -> tuple[i
 
 
 def loaded_again(record: Collection, request: LoadRequest, load: LoadRecord) -> LoadRequest:
-    """A refresh, as a request for the fields that are loaded."""
+    """Rewrite a refresh request to name the fields that are currently loaded."""
     if not load.field_ids:
         return request
     loaded = [field for field in record.schema.fields if field.field_id in load.field_ids]
@@ -285,7 +294,7 @@ def loaded_again(record: Collection, request: LoadRequest, load: LoadRecord) -> 
 
 
 def partitions_left(leader: Leader, record: Collection, request: PartitionsRequest) -> tuple[int, ...]:
-    """Partitions still to be served after a release; () releases the collection."""
+    """Return the partitions that stay loaded after a release. An empty tuple releases the collection."""
     if not request.partitions:
         return ()
     released = set(_partition_ids(record, request.partitions))
@@ -293,7 +302,7 @@ def partitions_left(leader: Leader, record: Collection, request: PartitionsReque
 
 
 def load_state(leader: Leader, request: PartitionsRequest) -> LoadState:
-    """State and progress of a collection, or of some of its partitions."""
+    """Return the load state and progress of a collection or some of its partitions."""
     record = leader.catalog.collection(
         CollectionRequest(database=request.database, collection=request.collection, collection_id=request.collection_id)
     ).record

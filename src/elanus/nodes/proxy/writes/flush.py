@@ -1,12 +1,13 @@
-"""Flush, its progress, and row counts: what needs both the shards' owners and the coordinator.
+"""Flush, flush state and row counts, which need both the shards' owners and the coordinator.
 
-`FlushedCollection.timestamp` is the highest of the shards' flush timestamps T. A shard counts as flushed when all up to
-T is sealed, or all it ever stamped. Story: shard A answers 100, idle shard B 90; then B takes a write at 95. B would
-never report 100, and the client would wait for ever: so a shard of several that lags is asked to flush again.
+`FlushedCollection.timestamp` is T, the highest of the shards' flush timestamps. A shard counts as flushed once it has
+sealed everything up to T, or all of its records. Example: shard A returns 100 and idle shard B returns 90; then B
+accepts a write at 95. B would never reach 100 and the client would wait forever, so a lagging shard of a multi-shard
+collection is flushed again.
 
-Some clients wait with the segment ids of the flush alone, without a collection's name. Growing rows have no segment id
-before they are sealed, so a flush that goes on names them by the negative id of their collection. Any other id is of a
-segment that was sealed when it was named, and stays so when the segment is merged or dropped.
+Some clients poll with the flush's segment ids only, without a collection name. Growing rows have no segment id until
+they are sealed, so an unfinished flush represents them by the negated collection id. Any other id belongs to a segment
+that was already sealed, which stays true if it is later merged or dropped.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from elanus.nodes.proxy.shard_router import Routes
 
 
 class Flushes:
-    """Flush and statistics."""
+    """Serves flush, flush state and row count requests."""
 
     def __init__(self, clock: Clock, coordinator: Coordinator, routes: Routes) -> None:
         self._clock = clock
@@ -64,14 +65,14 @@ class Flushes:
         )
 
     async def flush_state(self, request: FlushStateRequest) -> bool:
-        """Whether every shard has sealed everything up to the timestamp, or all it was told to where none is given."""
+        """Return whether every shard has sealed all rows up to the timestamp; without one, all requested flushes."""
         if request.collection or request.collection_id:
             return await self._routes.with_entry(request, lambda entry: self._flush_state(entry, request.timestamp))
         growing = sorted({-segment_id for segment_id in request.segment_ids if segment_id < 0})
         return all([await self._flush_state_by_id(collection_id, request.timestamp) for collection_id in growing])
 
     async def _flush_state_by_id(self, collection_id: int, timestamp: int) -> bool:
-        """The same of a collection that may be gone, so that nothing of it is left to wait for."""
+        """Like `_flush_state`, by collection id. A dropped collection counts as flushed."""
         target = CollectionRequest(collection_id=collection_id)
         try:
             return await self._routes.with_entry(target, lambda entry: self._flush_state(entry, timestamp))
@@ -88,11 +89,11 @@ class Flushes:
         return not behind
 
     async def row_count(self, request: CollectionRequest) -> int:
-        """Rows sealed and growing, deletes not subtracted."""
+        """Count sealed and growing rows, without subtracting deletes."""
         return await self._routes.with_entry(request, lambda entry: self._row_count(entry, None))
 
     async def partition_row_count(self, request: PartitionRequest) -> int:
-        """Rows of one partition, sealed and growing, deletes not subtracted."""
+        """Count one partition's sealed and growing rows, without subtracting deletes."""
         return await self._routes.with_entry(request, lambda entry: self._partition_row_count(entry, request.partition))
 
     async def _partition_row_count(self, entry: CollectionEntry, name: str) -> int:

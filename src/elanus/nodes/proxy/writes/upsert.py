@@ -1,11 +1,12 @@
-"""Upsert: a delete and an insert of the same keys in one record per shard.
+"""Upsert: a delete and an insert of the same keys, in one record per shard.
 
-Rules
-1. Keys in a batch are distinct, so that "the row" of a key is one.
-2. With automatic ids, the given key names the row to be replaced, and the new row gets a new id. The id is chosen so
-   that it belongs to the same shard: delete and insert are then one record, and a crash cannot separate them.
+Rules:
 
-A partial upsert (`partial`) makes whole rows of what is there first.
+1. The keys of a batch must be distinct, so that each key identifies one row.
+2. With automatic ids, the given key identifies the row to replace, and the new row gets a new id. That id is chosen to
+   hash to the same shard, so the delete and the insert are one record and a crash cannot separate them.
+
+A partial upsert (`partial`) first builds whole rows from the stored ones.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Upserter:
         self._partial = PartialUpserter(clock, routes, reader)
 
     async def upsert(self, request: InsertRequest) -> MutationReply:
-        """Replace rows by primary key; what was not there is inserted."""
+        """Replace rows by primary key, inserting those that do not exist."""
         check_collection(request)
         return await self._routes.with_entry(request, lambda entry: self._upsert(entry, request), repeats=False)
 
@@ -73,7 +74,7 @@ class Upserter:
         return await self._upsert_whole(request, entry, partition_id, sent, shards)
 
     async def _fresh(self, entry: CollectionEntry, shards: Shards) -> Column | None:
-        """New keys for rows of these shards, if the collection makes the keys."""
+        """Allocate new keys for rows of these shards, or return None unless the collection has automatic ids."""
         if not entry.primary.auto_id:
             return None
         return await self._ids.draw_for_shards(entry.primary, shards, len(entry.shards))
@@ -99,7 +100,7 @@ class Upserter:
 
 
 def _checked(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column]:
-    """The columns that were sent, by name."""
+    """Validate the sent columns and return them by name."""
     sent = sent_columns(entry, request, is_upsert=True)
     if has_repeats(sent[entry.primary.name]):
         raise BadParameterError("duplicate primary keys are not allowed in the same batch")
@@ -107,14 +108,14 @@ def _checked(entry: CollectionEntry, request: InsertRequest) -> dict[str, Column
 
 
 def has_repeats(keys: Column) -> bool:
-    """Whether a key stands twice in the column."""
+    """Return whether the column contains a duplicate key."""
     if isinstance(keys.values, np.ndarray):
         return len(distinct(keys.values)) < len(keys)
     return int(pc.count_distinct(keys.values).as_py()) < len(keys)
 
 
 def _records(entry: CollectionEntry, batch: Batch, victims: Column, partition_id: int) -> list[ShardWrite]:
-    """One record per shard, by the shard of the victims."""
+    """Build one record per shard, routed by the keys being replaced."""
     if len(entry.shards) == 1:
         return [upsert_record(entry, entry.shards[0], batch, victims, partition_id)]
     return [

@@ -1,7 +1,6 @@
-"""The write path: insert, delete and upsert, from request to one record per shard and the reply.
+"""The write path: turns inserts, deletes and upserts into one record per shard, and builds the reply.
 
-All checks come first, then ids are drawn, then records are sent. `Routes.write_all` says what happens when a shard
-refuses.
+Validation comes first, then id allocation, then sending. `Routes.write_all` handles rejections by shards.
 """
 
 from __future__ import annotations
@@ -38,11 +37,11 @@ from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, 
 from elanus.rows.validate_request import sent_columns
 
 DELETE_KEYS_MAX: Final = 65_536
-"""Keys in one record of a delete by filter."""
+"""Maximum keys per delete record."""
 
 
 class Writer:
-    """Inserts and deletes; `upsert.Upserter` does the third."""
+    """Runs inserts and deletes. `upsert.Upserter` runs upserts."""
 
     def __init__(self, runtime: Runtime, routes: Routes, ids: IdSource, reader: Reader) -> None:
         self._runtime = runtime
@@ -51,7 +50,7 @@ class Writer:
         self._reader = reader
 
     async def insert(self, request: InsertRequest) -> MutationReply:
-        """Rows without a look at what is there: equal keys give two rows."""
+        """Insert rows without checking for existing keys; a duplicate key yields two rows."""
         check_collection(request)
         if request.is_partial:
             raise UnsupportedError("a partial update by insert")
@@ -71,7 +70,7 @@ class Writer:
         return MutationReply(keys=keys, insert_count=request.row_count, timestamp=newest(replies))
 
     async def delete(self, request: DeleteRequest) -> MutationReply:
-        """Rows by primary key, or by any filter: the keys are then read first."""
+        """Delete by primary keys, or by any filter, whose matching keys are then read first."""
         check_collection(request)
         return await self._routes.with_entry(request, lambda entry: self._delete(entry, request), repeats=False)
 
@@ -85,7 +84,8 @@ class Writer:
             raise BadParameterError(f"delete plan can't be empty or always true : {request.filter}")
         if bound.root is not None and not is_exact(bound.root):
             raise BadParameterError(
-                "a delete by a bloom filter could delete strangers: send a roaring bitmap or the keys"
+                "a delete by a bloom filter could delete rows that are false positives: send a roaring "
+                "bitmap or the keys"
             )
         scope = delete_scope(entry, request.partition)
         listed = listed_keys(entry, bound, exact=True)
@@ -97,7 +97,7 @@ class Writer:
         return MutationReply(keys=None, delete_count=len(keys), timestamp=newest(replies))
 
     async def _matching_keys(self, entry: CollectionEntry, request: DeleteRequest, scope: int) -> Column:
-        """The keys that pass the filter now, at the consistency level of the request."""
+        """Return the keys that match the filter, at the request's consistency level."""
         entry.require_loaded("delete")
         names = (request.partition,) if request.partition else ()
         fresh = freshness(Consistency(level=request.consistency_level), entry)
@@ -119,29 +119,29 @@ class Writer:
 
 
 def checking_us(request: InsertRequest) -> float:
-    """About what it takes to look at all values that were sent."""
+    """Estimate the microseconds needed to validate the request's values."""
     return BYTE_US * sum(field.column.nbytes for field in request.fields)
 
 
 def _whole_columns(entry: CollectionEntry, request: InsertRequest) -> dict[int, Column]:
-    """The checked columns of all fields."""
+    """Return validated columns for all fields, with defaults filled in."""
     return complete(entry.schema, sent_columns(entry, request, is_upsert=False), request.row_count)
 
 
 def _routed(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[ShardWrite]:
-    """The records of an insert, each row in the shard and partition of its keys."""
+    """Build an insert's records, routing each row to the shard and partition of its keys."""
     shards = shards_of(batch.columns[entry.primary.field_id], len(entry.shards))
     return insert_records(entry, batch, row_partitions(entry, batch, partition_id), shards)
 
 
 def check_schema_timestamp(entry: CollectionEntry, request: InsertRequest) -> None:
-    """Refuse rows made for another version of the schema; 0 means that the client did not say."""
+    """Reject rows built for another schema version. A timestamp of 0 means that the client sent none."""
     if request.schema_timestamp not in (0, entry.view.description.updated_timestamp):
         raise SchemaMismatchError(entry.name)
 
 
 def partition_to_write(entry: CollectionEntry, name: str) -> int:
-    """The partition new rows go to; 0 where the partition key decides row by row."""
+    """Return the id of the partition for new rows, or 0 if the partition key decides per row."""
     if entry.partition_key is not None:
         if name:
             raise RequestError(PARTITION_NAMED_TEXT)
@@ -155,7 +155,7 @@ def partition_to_write(entry: CollectionEntry, name: str) -> int:
 
 
 def delete_scope(entry: CollectionEntry, name: str) -> int:
-    """The partition a delete is limited to; 0 for all."""
+    """Return the id of the partition that a delete is limited to, or 0 for all."""
     if not name:
         return 0
     if entry.partition_key is not None:
@@ -166,7 +166,7 @@ def delete_scope(entry: CollectionEntry, name: str) -> int:
 
 
 def row_partitions(entry: CollectionEntry, batch: Batch, partition_id: int) -> Shards:
-    """The partition of each row, shape (rows,) int64."""
+    """Return each row's partition id, int64 of shape (rows,)."""
     if entry.partition_key is None:
         return np.full(batch.row_count, partition_id, np.int64)
     keys = batch.columns[entry.partition_key.field_id]
@@ -174,7 +174,7 @@ def row_partitions(entry: CollectionEntry, batch: Batch, partition_id: int) -> S
 
 
 def insert_records(entry: CollectionEntry, batch: Batch, partitions: Shards, shards: Shards) -> list[ShardWrite]:
-    """One record per shard that gets rows; with one shard the batch itself, uncopied."""
+    """Build one record per shard that gets rows. With a single shard, the batch is not copied."""
     version = entry.schema.version
     if len(entry.shards) == 1:
         whole = entry.shards[0].vchannel
@@ -191,7 +191,7 @@ def insert_records(entry: CollectionEntry, batch: Batch, partitions: Shards, sha
 
 
 def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[ShardWrite]:
-    """Records of bounded size that delete these keys, each key in its shard."""
+    """Build size-limited delete records, routing each key to its shard."""
     return [
         ShardWrite(
             vchannel=entry.shards[shard].vchannel,
@@ -207,7 +207,7 @@ def delete_records(entry: CollectionEntry, keys: Column, scope: int) -> list[Sha
 def upsert_record(
     entry: CollectionEntry, shard: ShardPlace, batch: Batch, victims: Column, partition_id: int
 ) -> ShardWrite:
-    """Both halves for one shard; the delete covers the named partition, or all under a partition key (0)."""
+    """Build one shard's upsert record. Its delete covers the named partition, or all (0) with a partition key."""
     return ShardWrite(
         vchannel=shard.vchannel,
         schema_version=entry.schema.version,
@@ -219,11 +219,11 @@ def upsert_record(
 
 
 def newest(replies: Sequence[WriteReply]) -> int:
-    """The timestamp that covers all records, for Session reads."""
+    """Return the highest timestamp of the records, for Session reads."""
     return max(reply.timestamp for reply in replies)
 
 
 def found_keys(parts: Sequence[Found]) -> Column:
-    """The keys of several shards' answers, one after another."""
+    """Concatenate the keys of several shards' results."""
     columns = [part.keys for part in parts if part.keys is not None and part.row_count]
     return concatenate(columns) if columns else Column(np.empty(0, np.int64))

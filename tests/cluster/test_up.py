@@ -133,7 +133,7 @@ def test_an_etcd_that_loses_writes_is_not_started(tmp_path: Path, monkeypatch: p
     old.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     ended = ended_up(tmp_path)
-    assert ended.stderr.startswith("elanus: etcd 3.5.4 ") and "take 3.5.5 or later" in ended.stderr
+    assert ended.stderr.startswith("elanus: etcd 3.5.4 ") and "upgrade to 3.5.5 or later" in ended.stderr
     assert (tmp_path / "etcd.asked").read_text() == "--version\n"
 
 

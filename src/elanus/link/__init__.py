@@ -1,6 +1,6 @@
-"""How the processes of a cluster call one another: roles behind their contracts, over streams of frames.
+"""The internal RPC between the processes of a cluster: calls to role protocols over framed streams.
 
-Nothing outside Elanus speaks this, and nothing here knows Milvus's messages. A small call costs its caller a quarter of
-the processor time that it costs over gRPC. `transport` is what `nodes.transport` promises, `frames` a connection,
-`answers` turns frames into calls of roles.
+The protocol is private to Elanus and independent of Milvus's messages. A small call costs the caller a quarter of the
+CPU time of a gRPC call. `transport` implements `nodes.protocols.transport`, `frames` is a connection, and `dispatch`
+turns frames into calls of roles.
 """

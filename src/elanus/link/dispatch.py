@@ -1,7 +1,7 @@
-"""The answering side of calls between processes, whatever carries them: from the bytes of a call to those of its reply.
+"""The server side of internal RPC, independent of the transport: from request bytes to reply bytes.
 
-A call that `refusal` lets pass is answered `with` its `Answers`, which count it; the count is bounded, and a process
-that leaves waits for its end.
+A call that `refusal` admits runs inside `with answers:`, which counts it as in flight. The count is bounded, and
+shutdown waits for it to reach zero.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from elanus.base.runtime.interfaces import Runtime
 from elanus.nodes.protocols.codec import RoleCall, encode_error, methods
 
 Report: TypeAlias = Callable[[BaseException], None]
-"""Told of every exception that no contract foresees."""
+"""Called with every unexpected exception."""
 Observe: TypeAlias = Callable[[str, int, float], None]
-"""Told of every answered call: `Role.method`, code (0 success), seconds."""
+"""Called for every completed call with `Role.method`, the error code (0: success) and the duration in seconds."""
 Answer: TypeAlias = Callable[[bytes | memoryview], Awaitable[bytes]]
 
 ERROR_MARK: Final = b"\xc1"
-"""Before an error in place of a result: the byte that MessagePack never uses."""
+"""Prefix of a reply that carries an error: the one byte that MessagePack never uses."""
 
 
 class Answers:
-    """See the module's head."""
+    """Dispatches internal calls to roles, and limits and drains the calls in flight."""
 
     def __init__(self, runtime: Runtime, report: Report, observe: Observe) -> None:
         self._runtime = runtime
@@ -40,7 +40,7 @@ class Answers:
         self._idle.set()
 
     def of(self, offered: Mapping[type, object]) -> dict[tuple[str, str], Answer]:
-        """What answers each call of these roles, by the names of protocol and method."""
+        """Return the handler of each method of these roles, by (protocol name, method name)."""
         found: dict[tuple[str, str], Answer] = {}
         for protocol, role in offered.items():
             for name, method in methods(protocol).items():
@@ -49,7 +49,7 @@ class Answers:
         return found
 
     def refusal(self) -> bytes | None:
-        """The reply to a call that cannot be answered now, which proves that nothing was done."""
+        """Return an error reply if a new call must be rejected, else None. Such a reply proves that nothing ran."""
         if self._leaving:
             return refused(UnavailableError("this node is leaving"))
         if self._running >= INTERNAL_CALLS_MAX:
@@ -57,7 +57,7 @@ class Answers:
         return None
 
     def __enter__(self) -> None:
-        """A call begins; it ends when its reply is sent."""
+        """Count a call as in flight until its reply is sent."""
         self._running += 1
         self._idle.clear()
 
@@ -67,14 +67,17 @@ class Answers:
             self._idle.set()
 
     async def leave(self, grace_s: float) -> None:
-        """Refuse what comes from now on; let calls under way end, for so long."""
+        """Reject new calls and wait up to `grace_s` for those in flight."""
         self._leaving = True
         with contextlib.suppress(TimeoutError):
             await self._runtime.tasks.timeout(grace_s, self._idle.wait())
 
     async def _answer(self, name: str, call: Callable[..., Any], method: RoleCall, data: bytes | memoryview) -> bytes:
-        """The reply's bytes. Raises nothing but cancellation: what no contract foresees is reported here, and the
-        caller, who must not take it for its own fault, is told that the outcome is unknown."""
+        """Run a call and return the encoded reply. Raises nothing but cancellation.
+
+        An unexpected exception is reported here. The caller gets an unknown outcome, so that it does not mistake the
+        failure for a bug of its own.
+        """
         code, started = 0, self._runtime.clock.monotonic_s()
         try:
             reply = method.encode_result(await call(**method.decode_call(data)))
@@ -97,5 +100,5 @@ class Answers:
 
 
 def refused(error: ElanusError) -> bytes:
-    """The reply that carries an error."""
+    """Encode an error reply."""
     return ERROR_MARK + encode_error(error)

@@ -1,14 +1,14 @@
-"""A connection that carries frames both ways: numbered messages of any size, and a sign of life now and then.
+"""A bidirectional connection that carries numbered frames of any size, with keepalive pings.
 
-A frame is a head of 15 bytes (length of the body, kind, method, number; little-endian) and its body. Small frames are
-taken from a buffer that the socket is read into; the body of a large one is read straight into memory of its own.
+A frame is a 15-byte header (body length, kind, method, number; little-endian) and a body. Small frames are parsed from
+a shared receive buffer. The body of a large one is read directly into its own buffer.
 
-Whoever connects is a stranger first. A stranger's frames are small ones, and one that is not trusted within
-`SILENT_MAX` intervals is let go, so that what has lost its way here holds neither memory nor a connection for long.
+A new peer is untrusted until the handshake. Its frames must be small, and it is disconnected unless it becomes trusted
+within `SILENT_MAX` intervals, so a stray client cannot hold memory or a connection for long.
 
-Both sides send a ping when an interval has passed, whatever else they send; who hears nothing for `SILENT_MAX` of its
-own intervals breaks the connection. So a stopped process, or a way that swallows everything, is found out, and a loop
-that was busy for a while is not: intervals are counted, not time.
+Both sides send a ping every interval, regardless of other traffic. A side that receives nothing for `SILENT_MAX` of its
+own intervals aborts the connection. This detects a stopped process or a network black hole. Counting intervals instead
+of elapsed time avoids false alarms after the local event loop was blocked.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from elanus.base.runtime.interfaces import Job, Runtime
 HEAD: Final = Struct("<IBHQ")
 SCRATCH_BYTES: Final = 64 * KIB
 JOINED_BYTES_MAX: Final = 16 * KIB
-"""Up to this size a body is joined to its head: one piece is cheaper to send than two."""
+"""Up to this size, a body is concatenated with its header, because one write is cheaper than two."""
 WAITING_BYTES_MAX: Final = 4 * MIB
-"""Of what waits to be sent; above it `room` waits."""
+"""High-water mark of the send buffer, above which `room` blocks."""
 SILENT_MAX: Final = 4
 STRANGE_BYTES_MAX: Final = 32 * KIB
-"""Of a stranger's frame."""
+"""Frame size limit for an untrusted peer."""
 
 Body = bytes | memoryview
 
 
 class FrameKind(IntEnum):
-    """What a frame is."""
+    """The type of a frame."""
 
     PING = 0
     HELLO = 1
@@ -50,8 +50,11 @@ _KINDS: Final = {int(kind): kind for kind in FrameKind}
 
 
 class Connection(asyncio.BufferedProtocol):
-    """See the module's head. `take(kind, method, number, body)` gets every frame but pings; `lost` is called once,
-    `tend` with every ping that is sent."""
+    """A framed connection.
+
+    `take(connection, kind, method, number, body)` receives every frame except pings. `lost` is called once when the
+    connection ends, and `tend` with every ping sent.
+    """
 
     def __init__(
         self,
@@ -85,7 +88,7 @@ class Connection(asyncio.BufferedProtocol):
         return self._transport is not None and not self._transport.is_closing()
 
     def send(self, kind: FrameKind, number: int, body: Body = b"", method: int = 0) -> None:
-        """Hand a frame over; what becomes of it nobody says. No effect on a closed connection."""
+        """Queue a frame, without any delivery confirmation. Does nothing on a closed connection."""
         if self._transport is None or self._transport.is_closing():
             return
         head = HEAD.pack(len(body), kind, method, number)
@@ -95,26 +98,25 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.writelines((head, body))
 
     def trust(self) -> None:
-        """The peer has said who it is: take frames of any size from now on."""
+        """Accept full-size frames from now on, after a successful handshake."""
         self._trusted = True
 
     async def room(self) -> None:
-        """Wait while too much waits to be sent."""
+        """Wait while the send buffer is above its high-water mark."""
         if not self._room.is_set():
             await self._room.wait()
 
     def close(self) -> None:
-        """Send what was handed over, then end."""
+        """Flush the send buffer, then close."""
         if self._transport is not None:
             self._transport.close()
 
     def abort(self) -> None:
-        """End at once."""
+        """Close immediately, discarding the send buffer."""
         if self._transport is not None:
             self._transport.abort()
 
     async def wait_closed(self) -> None:
-        """Return when the connection has ended."""
         await self._closed.wait()
 
     # --- asyncio.BufferedProtocol -----------------------------------------------------------------------------------
@@ -150,7 +152,10 @@ class Connection(asyncio.BufferedProtocol):
             self._deliver(body.toreadonly())
 
     def _take_frames(self) -> None:
-        """Deliver the whole frames in the scratch buffer; what is left of one begins it anew, or a body of its own."""
+        """Deliver the complete frames in the scratch buffer.
+
+        A partial frame is moved to the start of the buffer, or into its own buffer if it is large.
+        """
         scratch, start, end = self._scratch, 0, self._filled
         while end - start >= HEAD.size:
             self._head = HEAD.unpack_from(scratch, start)
@@ -185,7 +190,7 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self._take(self, known, method, number, body)
 
-    # --- signs of life ----------------------------------------------------------------------------------------------
+    # --- keepalive --------------------------------------------------------------------------------------------------
     async def _keep(self) -> None:
         silent = 0
         while True:

@@ -1,20 +1,20 @@
-"""How roles in different processes call one another: a role behind a contract, served over plain streams of frames.
+"""The transport of internal RPC between processes.
 
-What `nodes.transport` promises, over TCP or a Unix socket (`frames`), with mutual TLS where there are certificates. One
-connection to each peer carries all calls, many at once; a reply is the result, or, after the byte that MessagePack
-never uses, the error.
+It implements `nodes.protocols.transport` over TCP or a Unix socket (`frames`), with mutual TLS if certificates are
+configured. One connection per peer multiplexes all calls. A reply is either the result or `ERROR_MARK` followed by the
+error.
 
-An address is `host:port#token`. The token is drawn anew by every server. A connection begins with a hello from each
-side, which names the protocol's format, the cluster and the token that is meant; nothing is sent before both agree. So
-a call meant for a process that has died never reaches its successor on the same port, nor a process of another cluster.
+An address is `host:port#token`, where each server start generates a new token. A connection starts with a handshake in
+which both sides state the protocol format, the cluster id and the token, and no call is sent unless they agree. So a
+call meant for a dead process never reaches its successor on the same port, or a process of another cluster.
 
-What a caller may conclude. Until its frame is handed to the socket, a call is not delivered: UnavailableError. Then
-only the server can say so: by a reply that refuses it, or by its last frame, which names the last call that it began.
-Every other end of the connection leaves the calls on it of unknown outcome: ReplyLostError.
+Delivery. A call that fails before its frame is handed to the socket was not delivered: UnavailableError. After that,
+only the server can prove that a call did not run, either by rejecting it or with its final frame, which names the last
+call that it started. If the connection ends in any other way, its calls have an unknown outcome: ReplyLostError.
 
-What is bounded. Messages in bytes; what waits to be sent (`room`: a caller or an answer waits for it, and an answer
-that waits counts as a call under way); calls under way in the process; calls under way on one connection, refusals that
-wait to be sent included: a peer that goes on calling and takes no answer is cut off.
+Limits. There are bounds on the message size, the send buffer (requests and replies wait in `room`, and a waiting reply
+still counts as a call in flight), the calls in flight per process, and the calls in flight per connection. The last
+includes unsent rejections, so a peer that keeps calling without reading replies is disconnected.
 """
 
 from __future__ import annotations
@@ -42,22 +42,25 @@ from elanus.nodes.protocols.transport import NotOfferedError
 T = TypeVar("T")
 
 FORMAT: Final = 2
-"""Of the internal protocol; raised by a change that older processes would misread."""
+"""Version of the internal protocol. Increase it for any change that older processes would misread."""
 
 CALL_S_MAX: Final = 60.0
 LASTING_CALL_S_MAX: Final = 6 * 3600.0
-"""The keep-alive finds out about a peer that is not well."""
+"""Timeout of long-running calls. Keepalive detects a dead peer much sooner."""
 CONNECT_S_MAX: Final = 2.0
 UNANSWERED_MAX: Final = 2 * INTERNAL_CALLS_MAX
-"""Calls on one connection whose answers are not sent; as many refusals as there can be calls under way."""
+"""Limit on calls without a sent reply per connection: all calls in flight plus as many rejections."""
 FLUSH_S_MAX: Final = 1.0
-"""How long a connection that ends may take to send what it holds."""
+"""Time that a closing connection gets to flush its send buffer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Mutual TLS: what this process serves and calls with. Both contexts hold its certificate and ask for one of the
-    cluster's authority. `server_name`: the name that every peer's certificate carries; empty: its host's."""
+    """The server and client contexts for mutual TLS.
+
+    Both hold this process's certificate and require one signed by the cluster's CA. `server_name` is the name in every
+    peer's certificate; if it is empty, the peer's host name is expected.
+    """
 
     serving: ssl.SSLContext
     calling: ssl.SSLContext
@@ -66,9 +69,12 @@ class Tls:
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """How this process is reached and reaches others. `listen`: `host:port` (port 0: a free one) or `unix:/path`;
-    `advertise`: the host that peers connect to, the listening one when empty. `keep_alive_s`: a silent peer is given
-    up after four times that. `grace_s`: how long `close` lets calls under way end."""
+    """The network settings of a process's internal RPC.
+
+    `listen` is `host:port` (port 0 picks a free one) or `unix:/path`. `advertise` is the host that peers connect to, by
+    default the listening host. A silent peer is dropped after four times `keep_alive_s`. `grace_s` is how long `close`
+    waits for calls in flight.
+    """
 
     listen: str
     cluster_id: str
@@ -79,7 +85,7 @@ class Link:
 
 
 class Hello(msgspec.Struct, frozen=True, kw_only=True):
-    """Who answers at an address."""
+    """The handshake message, which identifies the server at an address."""
 
     format: int
     cluster_id: str
@@ -87,14 +93,14 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Welcome(msgspec.Struct, frozen=True, kw_only=True):
-    """A server's hello: who answers, and which calls, in the order of their numbers."""
+    """The server's handshake reply: its identity, and its methods in the order of their numbers."""
 
     hello: Hello
     calls: tuple[tuple[str, str], ...]
 
 
 class StreamTransport:
-    """`nodes.transport.Transport` between processes. Serve at most once; close once."""
+    """The `Transport` between processes. Call `serve` at most once, and `close` once."""
 
     def __init__(self, link: Link, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self._link = link
@@ -106,24 +112,24 @@ class StreamTransport:
         self._peers: weakref.WeakValueDictionary[str, _Peer] = weakref.WeakValueDictionary()
 
     def offer(self, protocol: type, role: object) -> None:
-        """Serve this too, whatever else will be served. Before `serve`."""
+        """Register a role to serve in addition to those passed to `serve`. Call it before `serve`."""
         self._also[protocol] = role
 
     async def serve(self, offered: Mapping[type, object]) -> str:
-        """Listen and answer the calls of these protocols; gives the address for peers. InUseError."""
+        """Start serving these roles and return the address for peers. Raises InUseError if it cannot listen."""
         answers = Answers(self._runtime, self._report, self._observe)
         self._server = _Server(self._link, self._runtime, answers, {**offered, **self._also})
         return await self._server.start()
 
     def connect(self, address: str, protocol: type[T]) -> T:
-        """The role at an address that a peer's `serve` gave. Connects with the first call."""
+        """Return a client for the role at an address from a peer's `serve`. It connects on the first call."""
         peer = self._peers.get(address)
         if peer is None:
             peer = self._peers[address] = _Peer(address, self._link, self._runtime)
         return cast("T", _Client(peer, protocol))
 
     async def close(self) -> None:
-        """Refuse new calls, let those under way end within the grace, then cut the connections."""
+        """Reject new calls, wait out the grace period for those in flight, and close all connections."""
         if self._server is not None:
             await self._server.stop()
         ending = [peer.close() for peer in list(self._peers.values())]
@@ -132,13 +138,13 @@ class StreamTransport:
 
 # --- serving --------------------------------------------------------------------------------------------------------
 class _Serving:
-    """What is known of a connection to a caller."""
+    """The server-side state of one connection."""
 
     def __init__(self) -> None:
         self.greeted = False
         self.last_begun = 0
         self.under_way: dict[int, Job | None] = {}
-        """Calls by number; the job of one that ends when nobody waits for it."""
+        """Calls in flight by number. Read-only calls have their job, which is cancelled if the caller goes away."""
 
 
 class _Server:
@@ -202,7 +208,7 @@ class _Server:
         return known and len(serving.under_way) < UNANSWERED_MAX
 
     def _greet(self, connection: Connection, serving: _Serving, body: Body) -> None:
-        """Say who this is, and take calls only from who meant it."""
+        """Send our identity, and accept calls only if the peer asked for exactly this server."""
         greeting = Welcome(hello=self._hello, calls=self._names)
         connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(greeting))
         try:
@@ -241,7 +247,7 @@ class _Server:
 
 
 async def _all_closed(runtime: Runtime, connections: list[Connection]) -> None:
-    """Wait until they have sent what they hold; break those that take too long."""
+    """Wait for the connections to flush and close, and abort those that take too long."""
     with contextlib.suppress(TimeoutError):
         await runtime.tasks.timeout(FLUSH_S_MAX, _closed(connections))
     for connection in connections:
@@ -255,15 +261,14 @@ async def _closed(connections: list[Connection]) -> None:
 
 # --- calling --------------------------------------------------------------------------------------------------------
 class _Call(NamedTuple):
-    """What will hold the reply, and how long it is waited for."""
+    """A pending call: the future of its reply and its deadline."""
 
     reply: asyncio.Future[Body]
     until_s: float
 
 
 class _Line:
-    """A connection to a server, with the calls that wait on it. Those past their time are looked for with each ping,
-    which costs less than a timer for each."""
+    """A client connection and its pending calls. Deadlines are checked at each ping, which is cheaper than timers."""
 
     def __init__(self, target: str, link: Link, runtime: Runtime, mine: Hello) -> None:
         self._target = target
@@ -280,7 +285,7 @@ class _Line:
         return self.connection.is_open
 
     def begin(self, method: int, data: bytes, seconds: float) -> tuple[int, asyncio.Future[Body]]:
-        """Send a call; its number, and what will hold the reply, or a TimeoutError soon after so many seconds."""
+        """Send a call. Return its number and a future of the reply, which gets TimeoutError soon after `seconds`."""
         self._next += 1
         reply: asyncio.Future[Body] = asyncio.get_running_loop().create_future()
         self.waiting[self._next] = _Call(reply, self._clock.monotonic_s() + seconds)
@@ -288,7 +293,7 @@ class _Line:
         return self._next, reply
 
     async def greet(self) -> None:
-        """Learn who answers. UnavailableError when that is not who was meant."""
+        """Perform the handshake. Raises UnavailableError if the server is not the intended one."""
         self.connection.send(FrameKind.HELLO, 0, msgspec.msgpack.encode(self._mine))
         greeting = await self.greeting
         if greeting.hello != self._mine:
@@ -328,7 +333,7 @@ class _Line:
 
 
 class _Peer:
-    """The way to one process."""
+    """The client for one remote process. It connects on demand."""
 
     def __init__(self, address: str, link: Link, runtime: Runtime) -> None:
         self._target, _, token = address.partition("#")
@@ -340,7 +345,7 @@ class _Peer:
         self._closed = False
 
     async def call(self, name: tuple[str, str], data: bytes, seconds: float) -> Body:
-        """One request and its reply's bytes."""
+        """Send a request and return the encoded reply."""
         if len(data) > INTERNAL_MESSAGE_BYTES_MAX:
             raise OverloadedError(f"a message of {len(data)} bytes is too large to send")
         line = self._line
@@ -362,7 +367,7 @@ class _Peer:
                 line.connection.send(FrameKind.CANCEL, number)
 
     async def _connected(self) -> _Line:
-        """A line that is open; all who want one wait for the same attempt. UnavailableError, with nothing sent."""
+        """Return an open connection; concurrent callers share one attempt. Raises UnavailableError before sending."""
         if self._closed:
             raise UnavailableError(f"{self._target} cannot be reached: this process is leaving")
         if self._attempt is None:
@@ -402,12 +407,12 @@ class _Peer:
         await line.greet()
 
     def __del__(self) -> None:
-        """Nobody calls there any more."""
+        """Close the connection once no client refers to this peer."""
         if self._line is not None:
             self._line.connection.close()
 
     def close(self) -> Connection | None:
-        """Begin to end the connection, and give it; calls on it are of unknown outcome."""
+        """Start closing the connection and return it. Its pending calls get an unknown outcome."""
         self._closed = True
         if self._line is None:
             return None
@@ -416,7 +421,7 @@ class _Peer:
 
 
 class _Client:
-    """A role at a peer; offers exactly the protocol's calls."""
+    """A proxy for a remote role, with exactly the protocol's methods."""
 
     def __init__(self, peer: _Peer, protocol: type) -> None:
         for name, method in methods(protocol).items():
@@ -437,7 +442,7 @@ async def _call(
 
 
 def mismatch(hello: Hello, cluster_id: str, token: str) -> str:
-    """How the process that answers differs from the one that was meant."""
+    """Describe how the responding process differs from the intended one."""
     if hello.format != FORMAT:
         return f"speaks format {hello.format} of the internal protocol, this process {FORMAT}: use one release"
     if hello.cluster_id != cluster_id:

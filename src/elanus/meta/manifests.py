@@ -1,21 +1,21 @@
-"""Commits of shard manifests: the one way in which sealed data changes.
+"""Commits of shard manifests, the only way in which sealed data changes.
 
-A commit is an edit with preconditions, not a value: `edit(manifest)` is run on the newest manifest and either answers
-the next one or refuses. The next one is written as an object of its own under a fresh token, then one meta transaction
-moves the pointers of all shards concerned, if none of them has moved and every guard (the owner's term, the
-coordinator's election) still holds. Losing that race costs nothing: read the newest manifests, run the edits again.
+A commit is an edit with preconditions, not a value: `edit(manifest)` runs on the newest manifest and returns the next
+one or refuses. The new manifest is written as its own object under a fresh token. Then one meta transaction moves the
+pointers of all affected shards, provided that none has moved and every guard (the owner's term, the coordinator's
+election) still holds. After a lost race, the commit reads the newest manifests and reruns the edits.
 
-Theory of the three outcomes. A transaction may end in *unknown*: it landed, never will, or is still on its way. Each
-attempt has a token; a pointer names the tokens of the versions before it. So after an unknown outcome, in this order:
+A transaction's outcome may be *unknown*: it has committed, never will, or is still in flight. Each attempt has a token,
+and a pointer lists the tokens of the versions before it. An unknown outcome is resolved in this order:
 
-1. Read the guards, then the pointers. An attempt that was still on its way when a guard was found broken can no longer
-   land, so that what the pointers say after that is final. (The other order misses an attempt that lands in between.)
-2. If a pointer's lineage holds an attempt's token at the attempt's version, it landed, whoever committed on top of it.
+1. Read the guards, then the pointers. Once a guard is seen to fail, an attempt in flight can no longer commit, so the
+   pointers read afterwards are final. (The opposite order would miss an attempt that commits in between.)
+2. If a pointer's lineage has an attempt's token at the attempt's version, it committed, whatever came after it.
 3. If a pointer has moved without it, it never will: its compare names the older revision.
-4. If nothing has moved, try again under a new token. The first attempt may still land first; then the second one fails,
-   and step 2 finds the first.
+4. If nothing has moved, retry under a new token. The first attempt may still win; then the second one fails, and step 2
+   finds the first.
 
-Edits must therefore be pure, and refuse when what they were made from is gone: running one twice must not do it twice.
+Edits must therefore be pure, and must refuse when their inputs are gone: running an edit twice must not apply it twice.
 """
 
 from __future__ import annotations
@@ -50,18 +50,20 @@ from elanus.objects.store import ObjectNotFoundError, ObjectStore
 COMMIT_ATTEMPTS_MAX: Final = 32
 LINEAGE_MAX: Final = 64
 RECENT_HEADS_MAX: Final = 1024
-"""Shards whose manifest is kept by who reads it again and again."""
+"""Number of shards whose latest manifest is cached."""
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """An edit's preconditions do not hold on the newest manifest; nothing was done."""
+    """The result of an edit whose preconditions fail on the newest manifest. Nothing was committed."""
 
     reason: str
 
 
 Edit = Callable[[Manifest], Manifest | Refused]
-"""Pure. Answering the very manifest it was given means that there is nothing to do. `version` and `token` are set by
-the driver."""
+"""A pure function that returns the next manifest, or its argument itself if there is nothing to do.
+
+`Manifests.write` sets `version` and `token`.
+"""
 
 
 class ShardEdit(msgspec.Struct, frozen=True):
@@ -73,21 +75,21 @@ class ShardEdit(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Head:
-    """A shard's committed manifest and the pointer that names it."""
+    """A shard's committed manifest and the pointer to it."""
 
     pointer: Stored[ShardPointer]
     manifest: Manifest
 
 
 class Committed(msgspec.Struct, frozen=True):
-    """The manifests and pointers of the edited shards, in the edits' order, as this commit left them."""
+    """The manifests and pointers of the edited shards after a commit, in the order of the edits."""
 
     manifests: tuple[Manifest, ...]
     pointers: tuple[ShardPointer, ...]
 
 
 class _Attempt(msgspec.Struct, frozen=True):
-    """A transaction that was sent: what it would leave, and the manifests it wrote for that."""
+    """A transaction that was sent: its result if it commits, and the manifests written for it."""
 
     result: Committed
     written: tuple[Manifest, ...]
@@ -95,16 +97,19 @@ class _Attempt(msgspec.Struct, frozen=True):
 
 @dataclass
 class _Attempts:
-    """What has been tried in one commit, and whether an outcome is unknown."""
+    """The attempts of one commit, and whether any has an unknown outcome."""
 
     tried: list[_Attempt] = field(default_factory=list)
     unknown: bool = False
 
     def landed(self, heads: Sequence[Head | None]) -> Committed | None:
-        """The attempt that the shards' pointers contain. OutcomeUnknownError when they do not reach back so far."""
+        """Return the result of the attempt that committed, if any.
+
+        Raises OutcomeUnknownError if the pointers' lineage does not reach back far enough to tell.
+        """
         pointers = {head.manifest.vchannel: head.pointer.record for head in heads if head is not None}
         for attempt in self.tried:
-            # All or nothing: one shard tells for all.
+            # The transaction is atomic, so checking one shard is enough.
             manifest = attempt.written[0]
             if self._contains(pointers.get(manifest.vchannel), manifest):
                 return attempt.result
@@ -113,39 +118,43 @@ class _Attempts:
     def _contains(self, pointer: ShardPointer | None, manifest: Manifest) -> bool:
         if pointer is None:
             if self.unknown:
-                raise OutcomeUnknownError(f"{manifest.vchannel}: the shard is gone, with what became of the commit")
+                raise OutcomeUnknownError(
+                    f"{manifest.vchannel}: the shard was dropped, so the outcome of the commit is unknown"
+                )
             return False
         tokens = (*pointer.lineage, pointer.token)
         back = pointer.version - manifest.version
         if back >= len(tokens) and self.unknown:
-            raise OutcomeUnknownError(f"{manifest.vchannel}: version {manifest.version} is too far back to tell")
+            raise OutcomeUnknownError(
+                f"{manifest.vchannel}: version {manifest.version} is too old to tell whether it was committed"
+            )
         return 0 <= back < len(tokens) and tokens[-1 - back] == manifest.token
 
 
 class RecentHeads:
-    """The pointer and manifest of each shard as they were last read. A manifest is read again only if its pointer has
-    moved since.
+    """Cache of each shard's last read pointer and manifest. A manifest is reread only if its pointer has moved.
 
-    The coordinator also watches the pointers, and calls `moved` with each change. So `newest` can answer without asking
-    the store. The answer may be older than the store's: it is for loops that run again after each change anyway."""
+    The coordinator also watches the pointers and reports each change to `moved`, so `newest` needs no store access. Its
+    result may be stale, so it suits only loops that rerun after every change.
+    """
 
     def __init__(self) -> None:
         self._heads: dict[str, Head] = {}
         self._moved: dict[str, int] = {}
 
     def manifest(self, pointer: Stored[ShardPointer]) -> Manifest | None:
-        """What the pointer names, if it was read before."""
+        """Return the pointer's manifest if it is cached."""
         known = self._heads.get(pointer.record.vchannel)
         return known.manifest if known is not None and known.pointer.mod_revision == pointer.mod_revision else None
 
     def newest(self, vchannel: str) -> Head | None:
-        """The newest that is known, if nothing newer was seen to be there."""
+        """Return the cached head, if the watch has seen the shard's pointer and no newer revision of it."""
         known = self._heads.get(vchannel)
         moved = self._moved.get(vchannel)
         return known if known is not None and moved is not None and moved <= known.pointer.mod_revision else None
 
     def keep(self, head: Head) -> None:
-        """Remember it in place of the shard's one before."""
+        """Cache a head, unless a newer one of the shard is cached."""
         known = self._heads.pop(head.manifest.vchannel, None)
         if known is not None and known.pointer.mod_revision > head.pointer.mod_revision:
             head = known
@@ -154,19 +163,22 @@ class RecentHeads:
             del self._heads[next(iter(self._heads))]
 
     def moved(self, vchannel: str, mod_revision: int) -> None:
-        """The pointer was seen to stand at this revision."""
+        """Record that the watch saw the pointer at this revision."""
         self._moved[vchannel] = mod_revision
 
     def gone(self, vchannel: str) -> None:
-        """The pointer was seen to be gone."""
+        """Record that the watch saw the pointer deleted."""
         self._moved.pop(vchannel, None)
         self._heads.pop(vchannel, None)
 
 
 @dataclass(frozen=True)
 class Manifests:
-    """Reads and commits manifests. `right`: under which commits are made, told by their tokens. `recent` is shared by
-    all that read through the same store."""
+    """Reads and commits shard manifests.
+
+    `right` is the fencing token that the names of written manifests embed. `recent` is shared by all readers of the
+    same store.
+    """
 
     runtime: Runtime
     meta: MetaStore
@@ -175,7 +187,10 @@ class Manifests:
     recent: RecentHeads = field(default_factory=RecentHeads)
 
     async def read(self, vchannel: str) -> Head | None:
-        """The newest committed manifest; linearizable. None: no such shard. CorruptedError; ObjectNotFoundError."""
+        """Return the newest committed manifest, or None if there is no such shard. Linearizable.
+
+        Raises CorruptedError or ObjectNotFoundError if the manifest is damaged or missing.
+        """
         seen = 0
         while True:
             pointer = await fetch(self.meta, ShardPointer, shard_key(vchannel))
@@ -184,13 +199,13 @@ class Manifests:
             try:
                 return Head(pointer, await self.named(pointer))
             except ObjectNotFoundError:
-                # A newer commit may have let the collector take it; a pointer that still stands must not dangle.
+                # Garbage collection may have removed it after a newer commit. An unmoved pointer must not dangle.
                 if pointer.mod_revision == seen:
                     raise
                 seen = pointer.mod_revision
 
     async def named(self, pointer: Stored[ShardPointer]) -> Manifest:
-        """The manifest that the pointer names. CorruptedError; ObjectNotFoundError."""
+        """Return the manifest that the pointer refers to. Raises CorruptedError or ObjectNotFoundError."""
         known = self.recent.manifest(pointer)
         if known is not None:
             return known
@@ -203,9 +218,9 @@ class Manifests:
         return manifest
 
     async def write(self, manifest: Manifest, before: Head | None = None) -> tuple[Manifest, ShardPointer]:
-        """Write the object of a manifest under a fresh token; nothing names it before its pointer is committed.
+        """Write a manifest object under a fresh token. It is unreferenced until its pointer is committed.
 
-        `before` is the version it follows; without one it is a new shard's first.
+        `before` is the preceding version, or None for a new shard's first manifest.
         """
         unique = self.runtime.random.token()
         token = unique if self.right is None else self.right.token(unique)
@@ -234,12 +249,12 @@ class Manifests:
     async def commit(
         self, edits: Sequence[ShardEdit], guards: Sequence[Compare], also: Transaction | None = None
     ) -> Committed | Refused:
-        """Run the edits on the newest manifests and commit all of them, and `also`, in one transaction.
+        """Run the edits on the newest manifests and commit all of them, together with `also`, atomically.
 
-        Refused: what an edit answered, or the shard is gone or dropped. FencedError: a guard no longer holds.
-        ConflictError: a compare of `also` does not hold. OutcomeUnknownError: read before trying again.
-        UnavailableError: too many lost races. An attempt that lost its race deletes its manifests again; those of one
-        whose outcome is unknown are left to the collector.
+        Return Refused if an edit refuses or a shard is missing or dropped. Raises FencedError if a guard fails,
+        ConflictError if a compare of `also` fails, UnavailableError after too many lost races, and OutcomeUnknownError
+        if the caller must reread before retrying. An attempt that loses its race deletes its manifests. Those of an
+        attempt with an unknown outcome are left to garbage collection.
         """
         also = also or Transaction()
         attempts = _Attempts()
@@ -250,18 +265,18 @@ class Manifests:
                 raise
             except ElanusError as error:
                 if attempts.unknown:
-                    raise OutcomeUnknownError(f"a manifest commit of unknown outcome: {error}") from error
+                    raise OutcomeUnknownError(f"the outcome of a manifest commit is unknown: {error}") from error
                 raise
             if done is not None:
                 return done
         if attempts.unknown:
-            raise OutcomeUnknownError("a manifest commit: its outcome could not be learned")
+            raise OutcomeUnknownError("the outcome of a manifest commit could not be determined")
         raise UnavailableError(f"a manifest commit lost {COMMIT_ATTEMPTS_MAX} races")
 
     async def _attempt(
         self, edits: Sequence[ShardEdit], guards: Sequence[Compare], also: Transaction, attempts: _Attempts
     ) -> Committed | Refused | None:
-        """One round; None when it lost its race or its outcome is unknown."""
+        """Make one commit attempt. Return None if it lost its race or its outcome is unknown."""
         broken = await self._broken(guards, also)
         heads = await asyncio.gather(*(self.read(edit.vchannel) for edit in edits))
         landed = attempts.landed(heads)
@@ -293,8 +308,11 @@ class Manifests:
         return attempt.result
 
     async def _delete(self, lost: Sequence[Manifest]) -> None:
-        """Delete manifests that no pointer will ever name. Where their shard was dropped nobody else does: its folder
-        was emptied, perhaps before they came. What a store in trouble keeps is left to the collector."""
+        """Delete manifests that no pointer will ever refer to. Failures are left to garbage collection.
+
+        If the shard was dropped, nothing else deletes them: its directory may have been emptied before they were
+        written.
+        """
         with suppress(StorageError, UnavailableError):
             for one in lost:
                 await self.objects.delete(paths.manifest(one.collection_id, one.vchannel, one.version, one.token))
@@ -305,7 +323,7 @@ class Manifests:
                 self.recent.keep(Head(Stored(pointer, head.pointer.create_revision, revision), manifest))
 
     async def _write_all(self, planned: Sequence[tuple[Head, Manifest]]) -> _Attempt:
-        """Write the objects of the shards that change."""
+        """Write the manifests of the shards that change."""
         written = await asyncio.gather(*(self.write(new, head) for head, new in planned if new is not head.manifest))
         by_shard = {manifest.vchannel: (manifest, pointer) for manifest, pointer in written}
         pairs = [by_shard.get(head.manifest.vchannel, (head.manifest, head.pointer.record)) for head, _ in planned]
@@ -337,7 +355,7 @@ def without_index_files(files: Container[FileRef]) -> Edit:
 
 
 def _plan(edits: Sequence[ShardEdit], heads: Sequence[Head | None]) -> list[tuple[Head, Manifest]] | Refused:
-    """What each edit makes of its shard's newest manifest, or the first refusal."""
+    """Apply each edit to its shard's newest manifest. Return the results, or the first refusal."""
     check(len({edit.vchannel for edit in edits}) == len(edits), "a commit edits a shard twice")
     planned = []
     for edit, head in zip(edits, heads, strict=True):
@@ -352,18 +370,18 @@ def _plan(edits: Sequence[ShardEdit], heads: Sequence[Head | None]) -> list[tupl
 
 
 def _check_successor(old: Manifest, new: Manifest) -> None:
-    """What no edit may do, whatever it is for."""
+    """Check the invariants that every edit must preserve."""
     shard = old.vchannel
     check((new.vchannel, new.collection_id) == (shard, old.collection_id), f"{shard}: an edit names another shard")
-    check(new.flushed_through >= old.flushed_through, f"{shard}: flushed_through goes back")
-    check(new.timestamp_max >= old.timestamp_max, f"{shard}: timestamp_max goes back")
-    check(new.term >= old.term, f"{shard}: term goes back")
+    check(new.flushed_through >= old.flushed_through, f"{shard}: flushed_through must not decrease")
+    check(new.timestamp_max >= old.timestamp_max, f"{shard}: timestamp_max must not decrease")
+    check(new.term >= old.term, f"{shard}: term must not decrease")
     ids = [entry.segment_id for entry in new.segments]
     check(len(set(ids)) == len(ids), f"{shard}: a segment is named twice")
 
 
 def _move(head: Head, pointer: ShardPointer) -> Transaction:
-    """Compare the pointer of a shard that was looked at, and move it if it changes."""
+    """Build a transaction that checks that the shard's pointer is unchanged, and moves it if needed."""
     if pointer is head.pointer.record:
         return Transaction((unchanged(pointer.key, head.pointer.mod_revision),))
     return replace(head.pointer, pointer)

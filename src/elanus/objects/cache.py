@@ -1,25 +1,25 @@
-"""A folder of this machine, limited in size, in front of a remote object store.
+"""A size-limited local disk cache in front of a remote object store.
 
-Theory. Objects never change, so a copy is right or it is damaged; there is nothing to invalidate. A key that is read or
-mapped whole is fetched once, whoever asks meanwhile waits for the same fetch, and its file is then mapped: readers
-share one copy in the system's page cache. The least recently used files are removed when a new one would exceed the
-limit.
+Objects are immutable, so a cached copy is either correct or damaged, and nothing needs invalidation. An object that is
+read or mapped whole is downloaded once, concurrent readers wait for the same download, and the file is then mapped, so
+all readers share one copy in the OS page cache. The least recently used files are evicted when a new one would exceed
+the limit.
 
-A mapping outlives the removal of its file's name, and the disk's room comes back only when the last mapping goes. So
-whoever maps for long borrows (`lending`): a copy that is lent stays, and counts, until it is given back without any
-mapping. Of what is merely mapped the limit holds for names, and the folder's volume should have room for more.
+A mapping outlives the unlinking of its file, and the disk space is freed only with the last mapping. So long-term users
+pin their files (`cache_pins`): a pinned copy stays, and counts towards the limit, until it is unmapped and unpinned.
+For unpinned mappings the limit covers only linked files, so the volume should have spare capacity.
 
-The folder holds nothing of its own: wiped at any time, even while in use, it is filled again. Each copy's name says the
-checksum of its bytes, verified when it is first used after a start, so that a damaged or half-written copy is fetched
-again and never served.
+The directory can be wiped at any time, even while in use, and is then refilled. Each file name includes the checksum of
+its content, which is verified on first use after a start. A damaged or partial copy is downloaded again and never
+served.
 
-An object that another process deletes stays readable here until its copy goes: right for files that a manifest names,
-wrong for the log, which reads the remote store itself.
+An object that another process deletes stays readable here until it is evicted. That is fine for files that a manifest
+lists, but not for the WAL, which therefore reads the remote store directly.
 
-Small objects are kept in memory too, up to `memory_bytes_max`. Puts, deletes, lists and stats go to the remote store;
-a put leaves no copy, as its writer seldom reads it.
+Small objects are also cached in memory, up to `memory_bytes_max`. Puts, deletes, lists and stats go to the remote
+store. A put does not populate the cache, because writers rarely read their own objects.
 
-On disk an object is `<root>/<hash of the key>-<length>-<CRC-32>.copy`, exactly its bytes.
+A cached object is the file `<root>/<hash of the key>-<length>-<CRC-32>.copy`, which holds exactly its bytes.
 """
 
 from __future__ import annotations
@@ -42,21 +42,24 @@ from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key
 
 _Keys = list[str]
-"""Inside the class `list` is a verb."""
+"""Alias needed because the method `list` shadows the builtin inside the class."""
 
 _COPY: Final = re.compile(r"([0-9a-f]{40})-(\d+)-([0-9a-f]{8})\.copy")
 _TEMPORARY: Final = ".part"
 _FETCH_BYTES: Final = 4 * MIB
 _FETCHES_AT_ONCE: Final = 4
-"""Ranges of one object. All of them are in memory until they are written."""
+"""Concurrent range requests per object. Each range is buffered in memory until it is written."""
 _CHECK_BYTES: Final = 8 * MIB
 _LENT_SHARE: Final = 15 / 16
-"""Of the limit; the rest is for what is read now and then."""
+"""Fraction of the limit that may be pinned. The rest is for occasional reads."""
 
 
 class CacheLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """`disk_bytes_max`: of all copies. `memory_bytes_max`: of small objects kept in memory, each at most
-    `memory_object_bytes_max`. An object larger than the disk limit is served from memory and not kept."""
+    """Size limits of the cache.
+
+    `disk_bytes_max` limits all files together; a larger object is served from memory and not cached. `memory_bytes_max`
+    limits the in-memory cache of objects up to `memory_object_bytes_max` each.
+    """
 
     disk_bytes_max: int = 16 * GIB
     memory_bytes_max: int = 64 * MIB
@@ -64,7 +67,7 @@ class CacheLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Copy(NamedTuple):
-    """A file of the folder."""
+    """A file in the cache directory."""
 
     path: str
     size_bytes: int
@@ -72,7 +75,7 @@ class _Copy(NamedTuple):
 
 
 class CachedObjectStore:
-    """`ObjectStore` in front of another one. Made by `open_cache`."""
+    """An `ObjectStore` that caches another one. Create it with `open_cache`."""
 
     def __init__(self, runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits) -> None:
         check(root.startswith("/"), f"{root!r} is not an absolute path")
@@ -82,20 +85,20 @@ class CachedObjectStore:
         self._root = root.rstrip("/")
         self._limits = limits
         self._copies: OrderedDict[str, _Copy] = OrderedDict()
-        """By hash of the key, least recently used first."""
+        """Cached files by key hash, least recently used first."""
         self._lent: Counter[str] = Counter()
-        """Borrowers by hash of the key."""
+        """Pin counts by key hash."""
         self._verified: set[str] = set()
         self._small: OrderedDict[str, bytes] = OrderedDict()
         self._small_bytes = 0
         self._fetching: dict[str, asyncio.Future[memoryview]] = {}
         self.disk_bytes = 0
-        """Of all copies, those being written included."""
+        """Total size of the cached files, including downloads in progress."""
         self.hits = 0
         self.misses = 0
 
     def prepare(self) -> None:
-        """Take over what an earlier process left, in no particular order; remove what is half-written. Blocking."""
+        """Adopt the files of an earlier process, in arbitrary LRU order, and remove partial ones. Blocking."""
         self._files.make_directory(self._root)
         for name in self._files.list(self._root):
             path = f"{self._root}/{name}"
@@ -108,29 +111,25 @@ class CachedObjectStore:
         for path in self._make_room():
             self._files.remove(path)
 
-    # --- verbs that go through ---------------------------------------------------------------------------------------
+    # --- pass-through operations ------------------------------------------------------------------------------------
     async def put(self, key: str, data: Content) -> None:
-        """See ObjectStore."""
         await self._remote.put(key, data)
 
     async def list(self, prefix: str) -> _Keys:
-        """See ObjectStore."""
         return await self._remote.list(prefix)
 
     async def delete(self, key: str) -> None:
-        """See ObjectStore. The copy goes first: what was deleted is not found here either."""
+        """Delete the cached copy, then the object, so that a deleted object is not served from this cache."""
         check_key(key)
         self._forget_small(key)
         await self._drop(_name(key))
         await self._remote.delete(key)
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        """See ObjectStore."""
         return await self._remote.stat(key)
 
-    # --- verbs that are answered here ---------------------------------------------------------------------------------
+    # --- cached operations ------------------------------------------------------------------------------------------
     async def get(self, key: str) -> bytes:
-        """See ObjectStore."""
         check_key(key)
         kept = self._small.get(key)
         if kept is not None:
@@ -145,7 +144,7 @@ class CachedObjectStore:
         return bytes(await self.map(key))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        """See ObjectStore. Of the copy where there is one; else the range alone is fetched, and not kept."""
+        """Read a range from the cached copy. On a miss, fetch only that range and do not cache it."""
         check_key(key)
         mapped = await self._map_copy(_name(key))
         if mapped is not None:
@@ -153,7 +152,7 @@ class CachedObjectStore:
         return await self._remote.get_range(key, offset, length)
 
     async def map(self, key: str) -> memoryview:
-        """See ObjectStore. Fetched at first, mapped afterwards."""
+        """Map the cached copy, downloading the object first on a miss."""
         check_key(key)
         name = _name(key)
         mapped = await self._map_copy(name)
@@ -167,19 +166,18 @@ class CachedObjectStore:
         return await asyncio.shield(fetching)
 
     def local_path(self, key: str) -> str | None:
-        """See ObjectStore. That of the copy, if there is one now; it may be removed when others need the room."""
+        """Return the path of the cached copy, if there is one. It may be evicted at any time."""
         check_key(key)
         copy = self._copies.get(_name(key))
         return None if copy is None else copy.path
 
-    # --- lending ----------------------------------------------------------------------------------------------------
+    # --- pinning ----------------------------------------------------------------------------------------------------
     @property
     def lent_bytes_max(self) -> int:
-        """See Lender."""
         return int(_LENT_SHARE * self._limits.disk_bytes_max)
 
     async def lend(self, file: FileRef) -> memoryview:
-        """See Lender. Where there is no room after all, the bytes are in memory."""
+        """Pin, verify and map the object. If the disk has no space for it, return it in memory."""
         name = _name(file.key)
         self._lent[name] += 1
         try:
@@ -195,7 +193,6 @@ class CachedObjectStore:
         return data
 
     def give_back(self, file: FileRef) -> None:
-        """See Lender."""
         name = _name(file.key)
         self._end_loan(name)
         if name in self._copies:
@@ -208,7 +205,7 @@ class CachedObjectStore:
 
     # --- fetching ---------------------------------------------------------------------------------------------------
     async def _fetch_into(self, result: asyncio.Future[memoryview], key: str, name: str) -> None:
-        """A task of its own: whoever asked first may be cancelled while others wait."""
+        """Download an object. This is its own task because the first requester may be cancelled while others wait."""
         try:
             settle(result, await self._fetch(key, name))
         except ElanusError as error:
@@ -229,11 +226,11 @@ class CachedObjectStore:
             for doomed in self._make_room():
                 await self._remove(doomed)
             if self.disk_bytes > self._limits.disk_bytes_max:
-                raise DiskFullError(f"{key}: what is in use leaves no room for it")
+                raise DiskFullError(f"{key}: no cache space, because the cached files are in use")
             copy = await self._copy(key, name, info.size_bytes)
             mapped = await self._runtime.compute.run_io(self._files.map, copy.path)
         except (DiskFullError, FileNotFoundError):
-            # No room, or the folder was wiped under us: serve without a copy.
+            # No space, or the directory was wiped meanwhile: serve the object uncached.
             self.disk_bytes -= needed
             return memoryview(await self._remote.get(key))
         except BaseException:
@@ -244,7 +241,7 @@ class CachedObjectStore:
         return mapped
 
     async def _copy(self, key: str, name: str, size: int) -> _Copy:
-        """Fetch the object, some ranges at once, into a file that gets its name when it is whole."""
+        """Download the object with concurrent range requests into a temporary file, and rename it when complete."""
         temporary = f"{self._root}/{self._runtime.random.token()}{_TEMPORARY}"
         run_io, files = self._runtime.compute.run_io, self._files
         await run_io(files.make_directory, self._root)
@@ -257,7 +254,7 @@ class CachedObjectStore:
                 pieces = await asyncio.gather(*(self._remote.get_range(key, *one) for one in some))
                 for (offset, length), piece in zip(some, pieces, strict=True):
                     if len(piece) != length:
-                        raise StorageError(f"object {key}: {len(piece)} of {length} bytes at {offset} came")
+                        raise StorageError(f"object {key}: received {len(piece)} of {length} bytes at offset {offset}")
                     state = await run_io(crc32, piece, state)
                     await run_io(file.append, piece)
             file.close()
@@ -271,7 +268,7 @@ class CachedObjectStore:
 
     # --- copies -----------------------------------------------------------------------------------------------------
     async def _map_copy(self, name: str) -> memoryview | None:
-        """The copy, verified once per process; None where there is none, or it was damaged and is forgotten now."""
+        """Map the cached copy, verifying it once per process. Return None if it is missing, or damaged and dropped."""
         if name not in self._copies:
             return None
         self._copies.move_to_end(name)
@@ -288,7 +285,7 @@ class CachedObjectStore:
         return mapped
 
     def _make_room(self) -> Iterator[str]:
-        """Paths of copies to remove, oldest first, until the limit holds or only lent ones are left; forgets them."""
+        """Evict unpinned copies in LRU order until the limit holds, and yield their paths for removal."""
         while self.disk_bytes > self._limits.disk_bytes_max:
             name = next((one for one in self._copies if one not in self._lent), None)
             if name is None:
@@ -326,7 +323,7 @@ def _name(key: str) -> str:
 
 
 def _is_whole(mapped: memoryview, copy: _Copy) -> bool:
-    """Whether the bytes are those that were fetched. Blocking; reads them through."""
+    """Return whether the copy has its recorded size and checksum. Blocking: it reads the whole file."""
     return len(mapped) == copy.size_bytes and _checksum(mapped) == copy.checksum
 
 
@@ -340,7 +337,7 @@ def _checksum(data: memoryview) -> int:
 async def open_cache(
     runtime: Runtime, remote: ObjectStore, root: str, limits: CacheLimits | None = None
 ) -> CachedObjectStore:
-    """The store `remote` behind the folder `root` (absolute), which one process uses at a time."""
+    """Return `remote` with a cache in the absolute directory `root`, which only one process may use at a time."""
     store = CachedObjectStore(runtime, remote, root, limits or CacheLimits())
     await runtime.compute.run_io(store.prepare)
     return store

@@ -1,7 +1,7 @@
-"""Writing and reading files that a manifest names: each is known by key, length and CRC-32 (zlib's polynomial).
+"""Checksummed writes and reads of the files that manifests list by key, length and CRC-32 (zlib's polynomial).
 
-A load reads a file through once, verifies it, and then uses the same mapping, so that damage is met here and never as a
-wrong answer. All checksums are computed off the event loop.
+A load reads and verifies each file once before using its mapping, so corruption raises an error here and never causes a
+wrong result. Checksums of all but small files are computed off the event loop.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectNotFoundError, ObjectStore, buffers, size_of
 
 INLINE_BYTES_MAX: Final = 64 * KIB
-"""Up to this size a checksum is cheaper than a change of thread."""
+"""Up to this size, computing a checksum is cheaper than switching threads."""
 READ_BYTES: Final = 8 * MIB
 
 
 def checksum(data: Content) -> int:
-    """CRC-32 of all buffers one after another; several GB/s."""
+    """Return the CRC-32 of the concatenated buffers. Runs at several GB/s."""
     if isinstance(data, bytes | memoryview):
         return crc32(data)
     state = 0
@@ -34,24 +34,25 @@ def checksum(data: Content) -> int:
 
 
 async def write_file(runtime: Runtime, store: ObjectStore, key: str, data: Content) -> FileRef:
-    """Put the object and return what a manifest says of it. Errors of `ObjectStore.put`."""
+    """Store the object and return its reference for a manifest. Raises the same errors as `ObjectStore.put`."""
     ref = FileRef(key, size_of(data), await _checksum(runtime, data))
     await store.put(key, data)
     return ref
 
 
 async def read_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> bytes:
-    """The object's bytes. CorruptedError unless they are what was written; ObjectNotFoundError."""
+    """Return the object's bytes. Raises CorruptedError on a checksum mismatch, or ObjectNotFoundError."""
     data = await store.get(ref.key)
     await _verify(runtime, ref, data)
     return data
 
 
 async def map_verified(runtime: Runtime, store: ObjectStore, ref: FileRef) -> memoryview:
-    """The object as read-only memory, read through once. CorruptedError; ObjectNotFoundError.
+    """Verify the object and return it as read-only memory. Raises CorruptedError or ObjectNotFoundError.
 
-    A large one is read piece by piece, not through the mapping: the bytes end up in the system's cache, and only what
-    is touched later counts as this process's memory."""
+    A large object is verified with chunked reads, not through the mapping. The bytes end up in the OS page cache, and
+    only pages touched later count as this process's memory.
+    """
     data = await store.map(ref.key)
     _check_size(ref, len(data))
     if ref.size_bytes <= INLINE_BYTES_MAX:
@@ -84,9 +85,8 @@ async def verify_file(runtime: Runtime, store: ObjectStore, ref: FileRef, bytes_
 
 
 async def read_own(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.NDArray[np.uint8]:
-    """The object's bytes in memory that is the caller's alone, to be changed at will. CorruptedError;
-    ObjectNotFoundError."""
-    _check_size(ref, len(await store.map(ref.key)))  # which brings a remote object near
+    """Return a verified, private, writable copy of the object. Raises CorruptedError or ObjectNotFoundError."""
+    _check_size(ref, len(await store.map(ref.key)))  # also pulls a remote object into the cache
     own, state = np.empty(ref.size_bytes, np.uint8), 0
 
     def take(piece: bytes, offset: int, state: int) -> int:
@@ -101,7 +101,7 @@ async def read_own(runtime: Runtime, store: ObjectStore, ref: FileRef) -> npt.ND
 
 
 async def open_local(runtime: Runtime, store: ObjectStore, ref: FileRef) -> ReadFile | None:
-    """The object's local file for reading in pieces, where it has one; nothing is verified. ObjectNotFoundError."""
+    """Open the object's local file, if it has one, without verifying it. Raises ObjectNotFoundError."""
     path = store.local_path(ref.key)
     if path is None:
         return None

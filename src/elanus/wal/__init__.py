@@ -1,1 +1,1 @@
-"""The log: one ordered, durable, single-writer sequence of records per pchannel. `log` is the port."""
+"""The write-ahead log: one ordered, durable, single-writer record sequence per pchannel. `log` has the interface."""

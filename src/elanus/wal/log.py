@@ -1,11 +1,11 @@
-"""The Log port: one ordered, durable, single-writer log per pchannel.
+"""The WAL interface: one ordered, durable, single-writer log per pchannel.
 
-The log is the database: an append that returned is replayed by every later owner, in the same order, under the same
-position. Every implementation (memory, file, objects, brokers) keeps the same promises and passes the same suite,
-`testing.conformance_log`.
+The log is the source of truth: every later owner replays an acknowledged append, in the same order and at the same
+position. All implementations (memory, local files, object store, message queues) give the same guarantees and pass the
+same suite, `testing.conformance.wal`.
 
-A position is (term, sequence, offset): the writer's term, the number of its batch in that term counted from 0 without
-gaps, and the record's place in the batch. Positions name records for ever and compare in log order.
+A position is (term, sequence, offset): the writer's term, the batch's number in that term (from 0, without gaps), and
+the record's index in the batch. Positions are permanent and compare in log order.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
     Payload: TypeAlias = Buffer
 
 Confirm: TypeAlias = Callable[[], Awaitable[None]]
-"""Confirms the term by one meta transaction; raises (FencedError) if another term has been written since."""
+"""Confirms the term with one meta transaction. Raises FencedError if another term has been assigned since."""
 
 
 class TruncatedError(ElanusError):
-    """The records asked for were truncated: start from a newer manifest. Never means "not yet written"."""
+    """The requested records were truncated: start from a newer manifest. Never means "not yet written"."""
 
     code = 5
     action = Action.ELSEWHERE
 
 
 class FormatError(ElanusError):
-    """The bytes are sound but of a format version that this build does not read."""
+    """The data is intact, but this build does not read its format version."""
 
     code = 5
     action = Action.UNSUPPORTED
@@ -43,24 +43,24 @@ class FormatError(ElanusError):
 
 @dataclass(frozen=True, slots=True)
 class OpenReport:
-    """What an open found and did; shown to the operator when something was cut."""
+    """Statistics of a recovery, shown to the operator if a torn tail was discarded."""
 
     files: int = 0
-    """Files read at or above replay_from."""
+    """Number of files read from `replay_from` on."""
     bytes_read: int = 0
     copied_frames: int = 0
     """Batches after the last synced mark, copied into the new term's own file."""
     copied_bytes: int = 0
     cut_file: str = ""
-    """The file with a torn tail, or empty. What is cut was never acknowledged; it stays behind in the old file."""
+    """The file with a torn tail, or empty. The tail was never acknowledged and stays in the old file."""
     cut_offset: int = 0
     cut_bytes: int = 0
     abandoned: tuple[str, ...] = ()
-    """Files of openers that never came to serve; nothing in them is needed."""
+    """Files of earlier opens that never served. Nothing in them is needed."""
 
 
 class LogWriter(Protocol):
-    """The right to append to one pchannel in one term."""
+    """The exclusive writer of one pchannel in one term."""
 
     @property
     def term(self) -> int:
@@ -69,38 +69,39 @@ class LogWriter(Protocol):
 
     @property
     def end(self) -> Position:
-        """Position of the last durable record of the whole log, other terms' included; ORIGIN if there is none."""
+        """Position of the log's last durable record, from any term; ORIGIN if there is none."""
         ...
 
     @property
     def report(self) -> OpenReport:
-        """What the open met."""
+        """Statistics of the recovery that opened this writer."""
         ...
 
     async def append(self, records: Sequence[Payload]) -> Position:
-        """Append one batch (at least one record) and return the position of its first record, once durable.
+        """Append a non-empty batch and return the position of its first record once it is durable.
 
-        Several appends may be in flight; they become durable, and return, strictly in the order of the calls (the
-        order is fixed when the call is made, before its first await). The buffers must not change until then.
+        Several appends may be in flight. They become durable and return strictly in call order, which is fixed before
+        the call's first await. The buffers must not change until the call returns. The batch of a cancelled caller
+        stays in flight.
 
-        The first failure ends the writer. OutcomeUnknownError: the batch may or may not be replayed by a successor.
-        DiskFullError, StorageError: it certainly will not. FencedError: a higher term has opened the log, and the
-        batch was not written. OverloadedError: too much in flight, nothing was done, the writer goes on.
-        A caller that is cancelled while it waits leaves its batch in flight.
+        OverloadedError means that too much is in flight; nothing was written and the writer stays usable. Any other
+        error ends the writer. After OutcomeUnknownError a successor may or may not replay the batch; after
+        DiskFullError or StorageError it certainly will not. FencedError means that a higher term has opened the log and
+        the batch was not written.
         """
         ...
 
     async def close(self) -> None:
-        """Wait for what is in flight and give the log up. Idempotent."""
+        """Wait for appends in flight and release the log. Idempotent."""
         ...
 
 
 APART_BYTES_MIN: Final = 64 * KIB
-"""Records of a smaller batch are sent sooner than found where they are stored."""
+"""For smaller batches, sending the records to a read worker is faster than having it read the file."""
 
 
 class StoredAt(NamedTuple):
-    """A place in a file."""
+    """A location in a file."""
 
     path: str
     offset: int
@@ -108,65 +109,70 @@ class StoredAt(NamedTuple):
 
 @runtime_checkable
 class PlacingWriter(Protocol):
-    """A writer of files that other processes of the machine can read."""
+    """A writer whose files other processes on this machine can read."""
 
     def stored_at(self, position: Position) -> StoredAt | None:
-        """Where the first record of a batch begins that was just appended; the others follow it at once. None for a
-        small batch."""
+        """Return where the records of a just-appended batch start; they are contiguous. None for a small batch."""
         ...
 
 
 class Log(Protocol):
-    """All pchannels of one store."""
+    """The WAL of all pchannels of one store."""
 
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> LogWriter:
-        """Fence every lower term, repair the tail, confirm the term, and return the only writer.
+        """Fence all lower terms, recover the tail, confirm the term, and return the exclusive writer.
 
-        `replay_from`, read from the meta store after the term was written there: every record at or above it must be
-        readable. `confirm` is awaited between the fence and the first append. A term is opened at most once, also
-        when its open failed: draw a new one.
+        Every record from `replay_from` on must be readable; read it from the meta store after the term was committed
+        there. `confirm` is awaited between fencing and the first append. A term can be opened only once, even if the
+        open fails, so retry under a new term.
 
-        FencedError: this or a higher term was opened before. CorruptedError, naming the file: a record that was once
-        acknowledged is damaged, or the log lacks what replay_from promises. DiskFullError: reopen under a new term.
+        Raises FencedError if this or a higher term was opened before. Raises CorruptedError, naming the file, if an
+        acknowledged record is damaged or the log lacks records that `replay_from` implies. After DiskFullError, reopen
+        under a new term.
         """
         ...
 
     def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
-        """The durable records with positions above `after`, in order, up to the durable end when reading began.
+        """Yield the records after `after` in order, up to the durable end at the start of the read.
 
-        Only after an open of the pchannel by this log. A record's memory is valid as long as it is referred to.
-        TruncatedError if records above `after` have been deleted.
+        This instance must have opened the pchannel. A record's memory stays valid while it is referenced. Raises
+        TruncatedError if records after `after` have been deleted.
         """
         ...
 
     async def truncate(self, pchannel: str, before: Position) -> None:
-        """Allow all records below `before` to be deleted; some of them may stay readable.
+        """Allow all records before `before` to be deleted. Some may stay readable.
 
-        Only after the meta store's replay_from is durably at or above `before`.
+        Call this only once the meta store's `replay_from` is durably at or after `before`.
         """
         ...
 
 
 class Follower(Protocol):
-    """A reader that goes on reading: it may stand on another machine than the writer. Not for several tasks at once,
-    but for one that waits in `next` while another asks `at_end`."""
+    """A reader that tails the log, possibly on another machine than the writer.
+
+    Not for concurrent use, except that one task may wait in `next` while another calls `at_end`.
+    """
 
     @property
     def position(self) -> Position:
-        """The last record that `next` returned; at first, where following began."""
+        """The last record that `next` returned; initially the starting position."""
         ...
 
     async def next(self) -> list[tuple[Position, memoryview]]:
-        """The next records, at least one; waits for them as long as it takes.
+        """Return the next one or more records, waiting indefinitely. Every later owner replays them too.
 
-        Only records that every later owner replays too. TruncatedError if the next one was deleted. CorruptedError.
-        After any other error, or when it was cancelled, the next call returns the same records.
+        Raises TruncatedError if the next record was deleted, and CorruptedError if it is damaged. After any other error
+        or a cancellation, the next call returns the same records.
         """
         ...
 
     async def at_end(self) -> bool:
-        """Whether no record above `position` was acknowledged before this call. Linearizable evidence for a read that
-        began before the call; False: take what comes by `next`, then ask again. TruncatedError as `next`."""
+        """Return whether no record after `position` was acknowledged before this call.
+
+        True makes a read that started before the call linearizable. On False, consume `next` and call again. Raises
+        TruncatedError like `next`.
+        """
         ...
 
     async def close(self) -> None:
@@ -175,22 +181,22 @@ class Follower(Protocol):
 
 
 class Extent(NamedTuple):
-    """How far a log goes, for whoever has no metadata to say."""
+    """The bounds of a log, for callers that have no metadata."""
 
     term: int
-    """The highest that was opened; 0: the log was never used."""
+    """The highest term that was opened; 0 if the log was never used."""
     begins: Position
-    """An open that replays from here finds the log whole. All records below were allowed to be deleted."""
+    """A replay from here finds the log complete. All earlier records were released for deletion."""
 
 
 @runtime_checkable
 class SharedLog(Log, Protocol):
-    """A log that several processes reach: one may append, any may follow."""
+    """A log that several processes can access: one appends, and any can follow."""
 
     async def extent(self, pchannel: str) -> Extent:
-        """See Extent. Needs no open, and keeps nobody from anything."""
+        """Return the log's bounds. Needs no open and fences no writer."""
         ...
 
     def follow(self, pchannel: str, after: Position) -> Follower:
-        """Read the records above `after`, without the right to append; needs no open."""
+        """Return a read-only follower of the records after `after`. Needs no open."""
         ...

@@ -1,7 +1,7 @@
-"""A log in memory, shared by all roles of one process: for tests, the simulator, and stores that need not last.
+"""An in-memory WAL, shared by all roles of one process: for tests, the simulator and throwaway stores.
 
-It keeps every promise of `wal.log` but survival of the process. `pause` stands for the time until a run of batches is
-durable; an ElanusError raised by it makes their outcome unknown (and here: not written).
+It gives every guarantee of `wal.log` except surviving the process. `pause` simulates the latency until a run of batches
+is durable. If it raises an ElanusError, their outcome is reported as unknown (and they are not written).
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ Pause: TypeAlias = Callable[[], Awaitable[None]]
 
 
 async def _at_once() -> None:
-    """The pause of a log that is durable at once."""
+    """Do nothing: the default `pause`."""
 
 
 @dataclass(slots=True)
 class _Channel:
     claimed: int = 0
     opened: set[int] = field(default_factory=lambda: {0})
-    """Terms that had a writer; 0 stands for the beginning."""
+    """Terms that had a writer, plus 0 for the start of the log."""
     writer: MemoryWriter | None = None
     positions: list[Position] = field(default_factory=list)
     records: list[bytes] = field(default_factory=list)
     before: Position = ORIGIN
-    """The last record that was deleted."""
+    """The last truncated record."""
     grown: asyncio.Future[None] | None = None
 
     @property
@@ -46,18 +46,18 @@ class _Channel:
         return self.positions[-1] if self.positions else self.before
 
     def next_of(self, term: int) -> Position:
-        """Where the term's next record would stand."""
+        """Return the position that the term's next record would get."""
         place = bisect_left(self.positions, Position(term + 1, 0))
         last = self.positions[place - 1] if place else self.before
         return Position(term, last.sequence + 1 if last.term == term else 0)
 
     def still(self, term: int) -> None:
-        """Raise unless `term` is the highest that was claimed."""
+        """Raise FencedError unless `term` is still the highest claimed term."""
         if self.claimed != term:
             raise FencedError(f"term {term} was fenced by term {self.claimed} while it was opening")
 
     def wait_grown(self) -> asyncio.Future[None]:
-        """Done when records are added from now on."""
+        """Return a future that completes at the next append."""
         if self.grown is None or self.grown.done():
             self.grown = asyncio.get_running_loop().create_future()
         return self.grown
@@ -70,7 +70,7 @@ class _Channel:
 
 
 class MemoryWriter:
-    """`log.LogWriter` on a channel in memory."""
+    """A `LogWriter` for an in-memory channel."""
 
     def __init__(self, channel: _Channel, term: int, tasks: Tasks, pause: Pause) -> None:
         self._channel = channel
@@ -98,7 +98,7 @@ class MemoryWriter:
         self._queue.end(StorageError(f"the log of term {self._term} is closed"))
 
     async def fence(self, term: int) -> None:
-        """Write nothing more; return when no write is under way."""
+        """Reject further writes and wait until none is in flight."""
         self._queue.end(FencedError(f"term {self._term} was fenced by term {term}"))
         await self._queue.wait_idle()
 
@@ -114,7 +114,7 @@ class MemoryWriter:
 
 
 class MemoryFollower:
-    """`log.Follower` on a channel in memory."""
+    """A `Follower` for an in-memory channel."""
 
     def __init__(self, channel: _Channel, after: Position) -> None:
         self._channel = channel
@@ -144,11 +144,11 @@ class MemoryFollower:
             raise TruncatedError(f"records up to {self._channel.before} were truncated")
 
     async def close(self) -> None:
-        """Nothing is read ahead."""
+        """Do nothing: there is no read-ahead."""
 
 
 class MemoryLog:
-    """`log.SharedLog` in memory. Also the store: it outlives the roles that open it."""
+    """An in-memory `SharedLog`. It is also the storage, so it outlives the roles that open it."""
 
     def __init__(self, tasks: Tasks, pause: Pause = _at_once) -> None:
         self._tasks = tasks
@@ -158,7 +158,7 @@ class MemoryLog:
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> MemoryWriter:
         channel = self._channels.setdefault(pchannel, _Channel())
         if term <= channel.claimed:
-            raise FencedError(f"{pchannel}: term {channel.claimed} was opened, so term {term} may not")
+            raise FencedError(f"{pchannel}: cannot open term {term}: term {channel.claimed} was opened already")
         channel.claimed = term
         if channel.writer is not None:
             await channel.writer.fence(term)
@@ -174,14 +174,13 @@ class MemoryLog:
         return channel.writer
 
     async def extent(self, pchannel: str) -> Extent:
-        """See SharedLog."""
         channel = self._channels.get(pchannel, _Channel())
         return Extent(channel.claimed, channel.positions[0] if channel.before > ORIGIN else ORIGIN)
 
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
         channel = self._channels.get(pchannel)
         if channel is None or channel.writer is None:
-            raise StorageError(f"{pchannel}: a log is read after it was opened")
+            raise StorageError(f"{pchannel}: the log must be opened before it is read")
         if channel.before > after:
             raise TruncatedError(f"{pchannel}: records up to {channel.before} were truncated")
         start = bisect_right(channel.positions, after)
@@ -190,14 +189,13 @@ class MemoryLog:
             yield position, memoryview(record)
 
     def follow(self, pchannel: str, after: Position) -> MemoryFollower:
-        """See SharedLog."""
         return MemoryFollower(self._channels.setdefault(pchannel, _Channel()), after)
 
     async def truncate(self, pchannel: str, before: Position) -> None:
         channel = self._channels.get(pchannel)
         if channel is None or channel.writer is None:
-            raise StorageError(f"{pchannel}: a log is truncated after it was opened")
-        # The last record stays, as the newest file does on a disk: a log that was written is never empty.
+            raise StorageError(f"{pchannel}: the log must be opened before it is truncated")
+        # Retain the last record, as the file WAL retains its newest file: a used log is never empty.
         count = min(bisect_left(channel.positions, before), max(0, len(channel.positions) - 1))
         if count:
             channel.before = channel.positions[count - 1]

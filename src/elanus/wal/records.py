@@ -1,9 +1,9 @@
-"""Records as bytes: one Arrow IPC stream each, so that large inserts are read without a copy of their columns.
+"""Encoding of WAL records. Each is one Arrow IPC stream, so large inserts are decoded without copying columns.
 
-The rows of a write are the stream's only batch (columns named by field id, plus `partition`); everything else stands,
-as MessagePack maps with a version, in the schema's metadata.
+The rows of a write are the stream's only batch, with columns named by field id plus `partition`. Everything else is a
+versioned MessagePack map in the schema metadata.
 
-A program that knows no definitions takes their records for writes of nothing to a shard that is not there, and goes on.
+A release that does not know DDL records reads them as empty writes to a missing shard and skips them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,6 @@ _DECODER = msgspec.msgpack.Decoder(_Head)
 
 
 def encode_record(record: Record) -> pa.Buffer:
-    """The record's bytes."""
     if isinstance(record, ChangeRecord):
         return _stream(_Head(RECORD_VERSION, record.vchannel, record.timestamp, change=record.change), {})
     if isinstance(record, DefinitionRecord):
@@ -77,7 +76,7 @@ def _stream(head: _Head, columns: dict[str, pa.Array]) -> pa.Buffer:
 
 
 def decode_record(data: bytes | memoryview) -> Record:
-    """The inverse of `encode_record`; columns view `data`."""
+    """Decode a record, with columns that view `data`. Raises CorruptedError if it is malformed."""
     try:
         with pa.ipc.open_stream(pa.BufferReader(pa.py_buffer(data))) as reader:
             head = _DECODER.decode(reader.schema.metadata[_HEAD_KEY])

@@ -1,8 +1,8 @@
-"""A log that only its owner can reach, followed by mirrors all the same: the owner tells them what is in it.
+"""Streams a WAL that only the primary process can access to its read workers.
 
-A record is told once the owner has applied it: so no mirror ever shows what the owner does not. The newest ones stay in
-memory until every follower has them; of large ones he is told where they are stored. One that is further behind is
-given what the log holds. As long as somebody follows, the log keeps what he lacks.
+A record is sent only after the primary has applied it, so a worker never shows data that the primary does not. The
+newest records stay in memory until every follower has them; for large ones, followers get their file location instead.
+A follower that is further behind is served from the log. The log is not truncated past what any follower still needs.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 
 
 class StoredRecord(msgspec.Struct, frozen=True):
-    """Where the bytes of a large record stand. The file stays as long as a follower lacks the record."""
+    """The file location of a large record. The file is retained while any follower still needs the record."""
 
     path: str
     offset: int
     size_bytes: int
 
     async def read(self, runtime: Runtime) -> bytes:
-        """The bytes. TruncatedError when nobody lacks them any more."""
+        """Read the record. Raises TruncatedError if the file was deleted because no follower needed it."""
         try:
             return await runtime.compute.run_io(runtime.files.read, self.path, self.offset, self.size_bytes)
         except FileNotFoundError:
@@ -43,29 +43,31 @@ if TYPE_CHECKING:
     Entry: TypeAlias = tuple[Position, Payload | StoredRecord]
 
 KEPT_BYTES_MAX: Final = 32 * MIB
-"""Of a channel's newest records; one record may be larger."""
+"""Limit on a channel's buffered records. A single record may exceed it."""
 PIECE_BYTES_MAX: Final = 32 * MIB
-"""Of what is read from the log at once."""
+"""Limit on one catch-up read from the log."""
 
 
 class _Feed:
-    """The newest records of one channel. Nothing is kept while nobody follows."""
+    """The buffer of one channel's newest records. It is empty while there are no followers."""
 
     def __init__(self) -> None:
         self.last = ORIGIN
         """The last record that was applied."""
         self.begins = ORIGIN
-        """Every record above this one, through `last`, is here."""
+        """The buffer has every record after this one, through `last`."""
         self._followers: dict[str, Position] = {}
         self._kept: deque[tuple[Position, Payload | StoredRecord, int]] = deque()
         self._size_bytes = 0
         self._durable: deque[tuple[Position, Sequence[Payload], StoredAt | None]] = deque()
-        """Batches that are yet to be applied."""
+        """Durable batches that are not applied yet."""
         self._more = asyncio.Event()
 
     def replayed(self, through: Position) -> None:
-        """The log was opened, and all that is in it is applied, also what was never added here, as its writer did not
-        know whether the log has it."""
+        """Reset the buffer after the log was reopened and fully replayed.
+
+        The replay may include records that were never added here because their append had an unknown outcome.
+        """
         self._durable.clear()
         self._kept.clear()
         self._size_bytes = 0
@@ -73,11 +75,11 @@ class _Feed:
         self._tell()
 
     def add(self, first: Position, records: Sequence[Payload], place: StoredAt | None) -> None:
-        """These are durable, and stand one after another at that place."""
+        """Add a durable batch, stored contiguously at `place` if that is given."""
         self._durable.append((first, records, place))
 
     def applied(self, through: Position) -> None:
-        """Everything through that record is applied."""
+        """Publish the records through this position, which the primary has applied."""
         while self._durable and self._durable[0][0] <= through:
             first, records, place = self._durable.popleft()
             if first > self.last:
@@ -100,37 +102,37 @@ class _Feed:
             self._size_bytes += size_bytes
 
     def has(self, follower: str, through: Position) -> None:
-        """The follower has everything through that record."""
+        """Register that the follower has all records through this position."""
         if not self._followers:
             self.begins = self.last
         self._followers[follower] = through
         self._drop_read()
 
     def leave(self, follower: str) -> None:
-        """It follows no longer; a call of it that waits here ends."""
+        """Remove a follower and wake its waiting call."""
         if self._followers.pop(follower, None) is not None:
             self._drop_read()
             self._tell()
 
     def check(self, follower: str) -> None:
-        """FencedError when it has left."""
+        """Raise FencedError if the follower was removed."""
         if follower not in self._followers:
-            raise FencedError(f"{follower} follows the log no longer")
+            raise FencedError(f"{follower} no longer follows the log")
 
     def needed_from(self, position: Position) -> Position:
-        """The last record through which all followers have the log, or `position` if that is lower."""
+        """Return the lowest of `position` and all followers' positions."""
         return min((position, *self._followers.values()))
 
     def above(self, position: Position) -> list[Entry]:
-        """What is here above that record."""
+        """Return the buffered records after `position`."""
         return [(at, data) for at, data, _ in self._kept if at > position]
 
     async def more(self) -> None:
-        """Return when anything has changed."""
+        """Wait for the next change."""
         await self._more.wait()
 
     def _drop_read(self) -> None:
-        """Drop what all have."""
+        """Drop the records that all followers have."""
         through = self.needed_from(self.last)
         while self._kept and self._kept[0][0] <= through:
             self._drop_first()
@@ -145,7 +147,7 @@ class _Feed:
 
 
 class _FedWriter:
-    """`log.LogWriter` that tells of what it has written."""
+    """A `LogWriter` that adds each durable batch to the feed."""
 
     def __init__(self, writer: LogWriter, feed: _Feed) -> None:
         self._writer = writer
@@ -174,9 +176,10 @@ class _FedWriter:
 
 
 class FedLog:
-    """`log.Log` over another one, for followers who reach this process. See the module's head.
+    """A `Log` wrapper that also serves followers connected to this process.
 
-    A follower has a name that no other one ever had. What it says it has, it must not ask for again."""
+    Follower names must never be reused. A follower must not request records again that it has reported as received.
+    """
 
     def __init__(self, log: Log) -> None:
         self._log = log
@@ -196,17 +199,22 @@ class FedLog:
         await self._log.truncate(pchannel, self._feed(pchannel).needed_from(before))
 
     def replayed(self, pchannel: str, through: Position) -> None:
-        """Told by the owner when it has opened the log and applied all that is in it, before it appends anything."""
+        """Record that the owner has opened and replayed the log. Call it before the first append."""
         self._feed(pchannel).replayed(through)
 
     def applied(self, pchannel: str, through: Position) -> None:
-        """Told by the owner when it has applied a batch, before anybody hears of it; it ends with that record."""
+        """Record that the owner has applied the batch that ends at `through`.
+
+        Call it before acknowledging the batch.
+        """
         self._feed(pchannel).applied(through)
 
     # --- for followers ----------------------------------------------------------------------------------------------
     async def next(self, follower: str, pchannel: str, after: Position) -> list[Entry]:
-        """The next records above `after`, at least one; waits for them. The follower has all others. TruncatedError;
-        FencedError when it has left meanwhile."""
+        """Wait for and return the next records after `after`, which also acknowledges all earlier ones.
+
+        Raises TruncatedError if they were deleted, and FencedError if the follower was removed meanwhile.
+        """
         feed = self._feed(pchannel)
         feed.has(follower, after)
         while True:
@@ -232,10 +240,10 @@ class FedLog:
         return found
 
     def last(self, pchannel: str) -> Position:
-        """The last record that was applied: none above it was acknowledged."""
+        """Return the last applied position. No later record has been acknowledged."""
         return self._feed(pchannel).last
 
     def leave(self, follower: str) -> None:
-        """It follows no channel any longer."""
+        """Remove a follower from all channels."""
         for feed in self._feeds.values():
             feed.leave(follower)

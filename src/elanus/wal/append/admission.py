@@ -1,9 +1,10 @@
-"""What every writer of a log does with a batch before it is stored: number it, bound what waits, remember who waits.
+"""Admission control shared by all WAL writers: numbers each batch, bounds the queue and tracks the waiters.
 
-Invariants
-- A batch gets its number when it is put, before any await, so that numbers are in the order of the puts.
-- What waits is bounded by PENDING_WRITES_MAX batches and PENDING_WRITE_BYTES_MAX bytes.
-- After the end nothing is taken in, and what waits is refused for the end's reason.
+Invariants:
+
+- A batch gets its sequence number when it is submitted, before any await, so numbers follow call order.
+- The queue is bounded by `PENDING_WRITES_MAX` batches and `PENDING_WRITE_BYTES_MAX` bytes.
+- After `end`, queued and new batches are rejected with the given reason.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class LogBatch(NamedTuple):
-    """One append: its number in the term, its records, and the bytes it takes in a file."""
+    """One append: its sequence number in the term, its records, and its encoded size."""
 
     sequence: int
     records: Sequence[Payload]
@@ -33,7 +34,7 @@ class LogBatch(NamedTuple):
 
 @dataclass(slots=True)
 class Waiting:
-    """A batch whose putter waits for the answer."""
+    """A queued batch and the future that its caller awaits."""
 
     batch: LogBatch
     answer: asyncio.Future[None]
@@ -43,7 +44,7 @@ class Waiting:
 
 
 class Admission:
-    """See the module's head."""
+    """The bounded queue of batches that have not been written yet."""
 
     def __init__(self) -> None:
         self.ended: ElanusError | None = None
@@ -52,22 +53,24 @@ class Admission:
         self._next_sequence = 0
 
     def __bool__(self) -> bool:
-        """Whether something waits."""
+        """Return whether any batch is queued."""
         return bool(self._waiting)
 
     @property
     def next_sequence(self) -> int:
-        """Number of the first batch that waits."""
+        """Sequence number of the first queued batch."""
         return self._waiting[0].batch.sequence
 
     def admit(self, records: Sequence[Payload]) -> Waiting:
-        """Number a batch and let it wait. OverloadedError; the end's reason."""
+        """Number a batch and queue it. Raises OverloadedError if the queue is full, or the reason given to `end`."""
         if self.ended is not None:
             raise self.ended.copy()
         size = batch_bytes(records)
         check(len(records) > 0 and size <= LOG_FRAME_BYTES_MAX, f"a log batch of {len(records)} records, {size} bytes")
         if len(self._waiting) >= PENDING_WRITES_MAX or self.waiting_bytes > PENDING_WRITE_BYTES_MAX:
-            raise OverloadedError(f"{len(self._waiting)} log batches, {self.waiting_bytes} bytes wait to be written")
+            raise OverloadedError(
+                f"too many pending WAL writes: {len(self._waiting)} batches, {self.waiting_bytes} bytes"
+            )
         waiting = Waiting(LogBatch(self._next_sequence, records, size), asyncio.get_running_loop().create_future())
         self._next_sequence += 1
         self._waiting.append(waiting)
@@ -75,13 +78,13 @@ class Admission:
         return waiting
 
     def take(self) -> Waiting:
-        """The first batch that waits; it waits no longer."""
+        """Remove and return the first queued batch."""
         waiting = self._waiting.popleft()
         self.waiting_bytes -= waiting.batch.size
         return waiting
 
     def end(self, reason: ElanusError) -> None:
-        """Refuse what waits and all that comes."""
+        """Reject all queued and future batches with `reason`."""
         self.ended = reason
         while self._waiting:
             self.take().settle(reason.copy())

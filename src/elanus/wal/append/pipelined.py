@@ -1,12 +1,13 @@
-"""What is in flight to a log that stores several slots at once: grouping, answers in order, and the end.
+"""Pipelined appends, for WAL backends that store several slots concurrently.
 
-Invariants
-- A slot holds consecutive batches, in the order in which they were put (see `admission`); slots are cut in order.
-- Answers are given strictly in order: a slot that is stored early waits for those before it.
-- While few slots are in flight a batch starts one at once; beyond that, what waits is grouped until it fills a slot or
-  one in flight ends. So an idle store costs one put of latency, a busy one works on full slots.
-- The first failure, in order, ends the window; each batch is told what is certain about its own fate.
-- A putter that is cancelled leaves its batch in flight.
+Invariants:
+
+- A slot holds consecutive batches in submission order (see `admission`), and slots are formed in order.
+- Acknowledgements are strictly in order: a slot that is stored early waits for its predecessors.
+- While few slots are in flight, a batch starts a new slot immediately. Beyond that, batches are grouped until they fill
+  a slot or a slot in flight completes. So an idle store adds the latency of one put, and a busy one writes full slots.
+- The first failure, in slot order, ends the window. Each batch gets an error that says whether it may be stored.
+- The batch of a cancelled caller stays in flight.
 """
 
 from __future__ import annotations
@@ -26,11 +27,12 @@ if TYPE_CHECKING:
 
 SLOTS_IN_FLIGHT_MAX: Final = 8
 SLOTS_EAGER: Final = 2
-"""So many slots in flight do not wait to be filled."""
+"""Up to this many slots in flight start without waiting to be filled."""
 SLOT_BYTES: Final = 4 * MIB
-"""A slot ends with the batch that exceeds this."""
+"""Target size of a slot. The batch that exceeds it is the slot's last."""
 SLOT_STRIDE: Final = 64
-"""No slot holds a batch of this number's multiple but as its first: there an opener can fence ahead of a busy owner."""
+"""A batch whose number is a multiple of this always starts a slot, so a new owner can fence ahead of a busy one there.
+"""
 
 
 @dataclass(slots=True)
@@ -44,8 +46,11 @@ class _Flight:
 
 
 class AppendWindow:
-    """The batches in flight of one writer. `store` stores a slot; it raises FencedError or DiskFullError when the slot
-    is certainly not stored, any other ElanusError when it may be. `settled` hears of each acknowledged batch."""
+    """The in-flight batches of one pipelined writer.
+
+    `store` writes a slot. It raises FencedError or DiskFullError if the slot is certainly not stored, and any other
+    ElanusError if it may be. `settled` is called for each acknowledged batch.
+    """
 
     def __init__(
         self,
@@ -61,21 +66,21 @@ class AppendWindow:
         self._waiting = Admission()
         self._flying: deque[_Flight] = deque()
         self._failed = False
-        """Every batch has its answer; slots still in flight concern nobody."""
+        """Set after a failure has been reported to every batch. Slots still in flight are then ignored."""
 
     async def put(self, records: Sequence[Payload]) -> int:
-        """Number of the batch, once durable; errors as `Writer.append` says."""
+        """Append a batch and return its sequence number once it is durable. Raises like `LogWriter.append`."""
         waiting = self._waiting.admit(records)
         self._launch()
         await waiting.answer
         return waiting.batch.sequence
 
     def end(self, reason: ElanusError) -> None:
-        """Refuse what has not begun to be stored and all that comes. The first reason stays."""
+        """Reject future batches and those not yet in flight. The first reason given is kept."""
         self._waiting.end(self._waiting.ended or reason)
 
     async def wait_idle(self) -> None:
-        """Return when nothing is in flight."""
+        """Wait until no slot is in flight."""
         while self._flying:
             job = self._flying[-1].job
             assert job is not None
@@ -93,7 +98,7 @@ class AppendWindow:
         return flying < SLOTS_EAGER or (flying < SLOTS_IN_FLIGHT_MAX and self._waiting.waiting_bytes >= SLOT_BYTES)
 
     def _cut(self) -> list[Waiting]:
-        """The batches of the next slot."""
+        """Take the batches of the next slot from the queue."""
         cut: list[Waiting] = []
         taken = 0
         while self._waiting and taken < SLOT_BYTES:
@@ -104,7 +109,7 @@ class AppendWindow:
         return cut
 
     async def _fly(self, flight: _Flight) -> None:
-        # Stands if the task is cancelled, or dies of a defect, while the slot is being stored.
+        # This error applies if the task is cancelled or crashes while the slot is being stored.
         flight.error = OutcomeUnknownError(f"{self._name} was interrupted")
         try:
             await self._store([waiting.batch for waiting in flight.batches])
@@ -119,7 +124,7 @@ class AppendWindow:
             self._launch()
 
     def _settle(self) -> None:
-        """Answer, in order, whatever can be answered."""
+        """Acknowledge or fail the completed slots at the front of the window, in order."""
         while self._flying and self._flying[0].landed:
             flight = self._flying[0]
             if flight.error is not None and not self._failed:
@@ -130,7 +135,7 @@ class AppendWindow:
                 waiting.settle(None)
 
     def _fail(self, error: ElanusError) -> None:
-        """The oldest slot in flight failed. Where it is a hole for ever, nothing after it will ever be replayed."""
+        """Fail all batches in flight after the oldest slot failed. Nothing after a permanent gap is ever replayed."""
         self._failed = True
         for waiting in (waiting for flight in self._flying for waiting in flight.batches):
             if _is_certain(error):
@@ -140,5 +145,5 @@ class AppendWindow:
 
 
 def _is_certain(error: ElanusError) -> bool:
-    """Whether a slot that failed so is not stored and never will be."""
+    """Return whether this error proves that the slot is not stored and never will be."""
     return isinstance(error, FencedError | DiskFullError)

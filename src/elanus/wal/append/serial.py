@@ -1,10 +1,11 @@
-"""What is in flight to a log that writes one run of batches at a time: order, answers, and the end.
+"""Group commit, for WAL backends that write one run of batches at a time.
 
-Invariants
-- Runs are written and answered in the order in which their batches were put (see `admission`).
-- All that waits when the writer is free is one run (bounded by RUN_BYTES_MAX), so that it costs one sync.
-- The first error ends the queue, and every batch in flight is told what is certain about its own fate.
-- A putter that is cancelled leaves its batch in flight.
+Invariants:
+
+- Runs are written and acknowledged in submission order (see `admission`).
+- All batches that are queued when the writer becomes free form one run (up to `RUN_BYTES_MAX`) and share one sync.
+- The first error ends the queue. Each batch in flight gets an error that says whether it may be stored.
+- The batch of a cancelled caller stays in flight.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 RUN_BYTES_MAX: Final = 2 * LOG_BATCH_BYTES_MAX
-"""A run ends with the batch that exceeds this."""
+"""Target size of a run. The batch that exceeds it is the run's last."""
 
 
 class Outcome(NamedTuple):
-    """Fate of a run of batches: the first `durable` are, the next `unknown` may be, the rest are not, for `error`."""
+    """Result of a run: the first `durable` batches are stored, the next `unknown` may be; the rest get `error`."""
 
     durable: int
     unknown: int = 0
@@ -33,7 +34,7 @@ class Outcome(NamedTuple):
 
 
 class AppendQueue:
-    """The batches in flight of one writer. `write` takes a run and says what became of it."""
+    """The in-flight batches of one serial writer. `write` stores a run and returns its outcome."""
 
     def __init__(self, tasks: Tasks, name: str, write: Callable[[Sequence[LogBatch]], Awaitable[Outcome]]) -> None:
         self._tasks = tasks
@@ -44,11 +45,11 @@ class AppendQueue:
 
     @property
     def ended(self) -> bool:
-        """Whether nothing more will be written."""
+        """Whether the queue rejects further batches."""
         return self._waiting.ended is not None
 
     async def put(self, records: Sequence[Payload]) -> int:
-        """Number of the batch, once durable; errors as `Writer.append` says."""
+        """Append a batch and return its sequence number once it is durable. Raises like `LogWriter.append`."""
         waiting = self._waiting.admit(records)
         if self._job is None:
             self._job = self._tasks.spawn(self._drain(), name=self._name)
@@ -56,12 +57,12 @@ class AppendQueue:
         return waiting.batch.sequence
 
     def end(self, reason: ElanusError) -> None:
-        """Refuse what waits and all that comes. The first reason stays, except that a fence is never forgotten."""
+        """Reject all queued and future batches. The first reason is kept, unless a FencedError replaces it."""
         known = self._waiting.ended
         self._waiting.end(reason if known is None or isinstance(reason, FencedError) else known)
 
     async def wait_idle(self) -> None:
-        """Return when no run is being written and none waits."""
+        """Wait until no run is being written or queued."""
         if self._job is not None:
             await self._job.wait()
 
@@ -69,7 +70,7 @@ class AppendQueue:
         try:
             while self._waiting:
                 run = self._take_run()
-                # Stands if the task is cancelled, or dies of a defect, while the run is being written.
+                # This outcome applies if the task is cancelled or crashes while the run is being written.
                 outcome = Outcome(0, len(run), StorageError(f"{self._name} was interrupted"))
                 try:
                     outcome = await self._write([one.batch for one in run])

@@ -1,4 +1,4 @@
-"""Bytes of the file log: a header, then frames, each one batch. Little-endian, frames aligned to 8 bytes.
+"""On-disk format of the file WAL: a header, then one frame per batch. Little-endian; frames are 8-byte aligned.
 
     file    magic 8s | crc u32 | version u32 | term u64 | first_sequence u64
             | link_term u64 | link_first_sequence u64 | link_kept_bytes u64
@@ -7,16 +7,15 @@
             | term u64 | sequence u64 | place u64 | synced_through u64 | body_bytes u64
             | length u32 per record | records | zero to a multiple of 8
 
-Both header checksums are seeded with the file's identity (pchannel, term, first sequence), and a frame header names its
-own place: a frame copied elsewhere by a disk, or old bytes in a reused block, or a log file inside a record, never
-pass for a frame of this file. The body's checksum is not seeded, so that a copied frame keeps the one computed when the
+Both header checksums are seeded with the file's identity (pchannel, term, first sequence), and a frame header stores
+its own file offset (`place`). So a misdirected write, stale bytes in a reused block, or a WAL file embedded in a record
+never pass as a frame of this file. The body checksum is not seeded, so a copied frame keeps the checksum from when the
 batch was first written.
 
-`synced_through` is the mark: when the frame was written, the file was known to be synced up to that place. A frame
-without records carries only a mark.
+`synced_through` is the sync mark: the offset up to which the file was known to be synced when the frame was written. A
+frame without records carries only a sync mark.
 
-The checksum is CRC-32 (zlib), the fastest one in the standard library: 4 GB/s where zlib folds by carry-less
-multiplication.
+The checksum is CRC-32 (zlib), the fastest in the standard library: 4 GB/s where zlib uses carry-less multiplication.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ _FILE: Final = struct.Struct("<8sII9Q")
 _FRAME: Final = struct.Struct("<4sIIIQQQQQ")
 FRAME_HEADER_BYTES: Final = _FRAME.size
 _CHECKED_FROM: Final = 8
-"""Both headers: where the bytes under the frame header's checksum begin."""
+"""Offset at which the checksummed bytes of a frame header start, and offset of the checksum in a file header."""
 _FILE_CHECKED_FROM: Final = 12
 _ALIGNMENT: Final = 8
 _PLACE: Final = 4
@@ -49,7 +48,7 @@ _PLACE: Final = 4
 
 
 class FileName(NamedTuple):
-    """Identity of a file in its pchannel; compares in chain order."""
+    """Identity of a WAL file within its pchannel. Sorts in chain order."""
 
     term: int
     first_sequence: int
@@ -59,7 +58,7 @@ class FileName(NamedTuple):
 
     @classmethod
     def parse(cls, name: str) -> FileName | None:
-        """The identity behind a file's name, or None for a foreign file."""
+        """Parse a file name. Return None if it is not the name of a WAL file."""
         stem, _, suffix = name.partition(".")
         term, dash, first = stem.partition("-")
         if suffix == "log" and dash and term.isdecimal() and first.isdecimal():
@@ -67,12 +66,12 @@ class FileName(NamedTuple):
         return None
 
     def seed(self, pchannel: str) -> int:
-        """Start value of the checksums of this file."""
+        """Return the initial value of this file's header checksums."""
         return crc32(f"{pchannel}/{self.term}/{self.first_sequence}".encode())
 
 
 class Predecessor(NamedTuple):
-    """The predecessor of a file, and how many of its bytes belong to the chain (all of them known to be synced)."""
+    """Link to a file's predecessor. Its first `kept_bytes`, all known to be synced, belong to the chain."""
 
     term: int
     first_sequence: int
@@ -84,7 +83,7 @@ class Predecessor(NamedTuple):
 
 
 class FileHeader(NamedTuple):
-    """Start of a file. `last` is the last record of the chain below the file, without the frames copied into it."""
+    """The header of a WAL file. `last` is the chain's last record before this file, not counting copied frames."""
 
     name: FileName
     link: Predecessor | None
@@ -93,12 +92,12 @@ class FileHeader(NamedTuple):
 
     @property
     def own_from(self) -> int:
-        """Where the copied frames end and the frames of the file's own term begin."""
+        """Offset at which the copied frames end and the frames of the file's own term start."""
         return FILE_HEADER_BYTES + self.copied_bytes
 
 
 class Frame(NamedTuple):
-    """A frame as found in a file."""
+    """A decoded frame header."""
 
     body_crc: int
     record_count: int
@@ -108,7 +107,7 @@ class Frame(NamedTuple):
     synced_through: int
     body_bytes: int
     end: int
-    """Where the next frame begins; not stored."""
+    """Offset of the next frame; not stored."""
 
     @property
     def body_from(self) -> int:
@@ -125,7 +124,6 @@ def _aligned(size: int) -> int:
 
 
 def encode_file_header(header: FileHeader, pchannel: str) -> bytes:
-    """The first FILE_HEADER_BYTES of a file."""
     name, link = header.name, header.link or Predecessor(0, 0, 0)
     packed = _FILE.pack(FILE_MAGIC, 0, FORMAT_VERSION, *name, *link, *header.last, header.copied_bytes)
     padded = packed.ljust(FILE_HEADER_BYTES, b"\0")
@@ -134,7 +132,7 @@ def encode_file_header(header: FileHeader, pchannel: str) -> bytes:
 
 
 def decode_file_header(data: bytes, name: FileName, pchannel: str) -> FileHeader | None:
-    """The header, or None if it is damaged or incomplete. FormatError for another version."""
+    """Decode a file header, or return None if it is damaged or incomplete. Raises FormatError for another version."""
     if len(data) < FILE_HEADER_BYTES:
         return None
     magic, crc, version, term, first, *rest = _FILE.unpack_from(data)
@@ -158,20 +156,23 @@ def _padding(frame: Frame) -> bytes:
 
 
 def batch_bytes(records: Sequence[Payload]) -> int:
-    """Bytes that a batch takes in a file."""
+    """Return the encoded size of a batch's frame."""
     body = table_bytes(len(records)) + sum(memoryview(record).nbytes for record in records)
     return _aligned(FRAME_HEADER_BYTES + body)
 
 
 def table_bytes(record_count: int) -> int:
-    """What stands in a frame's body before the first record."""
+    """Return the size of the record length table at the start of a frame's body."""
     return 4 * record_count
 
 
 def encode_batch(
     records: Sequence[Payload], batch: tuple[int, int], place: int, synced_through: int, seed: int
 ) -> tuple[Frame, list[bytes | memoryview]]:
-    """The frame of one batch (term, sequence) and the pieces to write, records uncopied. No records: a mark alone."""
+    """Return the frame of `batch` (term, sequence) and the buffers to write, without copying the records.
+
+    Without records, the frame is only a sync mark.
+    """
     views = [memoryview(record).cast("B") for record in records]
     lengths = [len(view) for view in views]
     table = struct.pack(f"<{len(lengths)}I", *lengths)
@@ -185,14 +186,14 @@ def encode_batch(
 
 
 def encode_copy(frame: Frame, data: memoryview, place: int, seed: int) -> tuple[Frame, list[bytes | memoryview]]:
-    """A verified frame of another file, moved to `place` of the file with `seed`, with its old position and no mark."""
+    """Re-encode a verified frame for offset `place` of another file, keeping its position and clearing its mark."""
     moved = frame._replace(place=place, synced_through=0, end=place + frame.end - frame.place)
     body = data[frame.body_from : frame.body_from + frame.body_bytes]
     return moved, [_frame_header(moved, seed), body, _padding(moved)]
 
 
 def decode_frame_header(data: bytes | memoryview, place: int, seed: int) -> Frame | None:
-    """The frame that begins at `place`, its body unchecked; None if there is no whole and sound header."""
+    """Decode the frame header at `place` without checking the body. Return None if it is incomplete or invalid."""
     body_from = place + FRAME_HEADER_BYTES
     if body_from > len(data):
         return None
@@ -205,7 +206,7 @@ def decode_frame_header(data: bytes | memoryview, place: int, seed: int) -> Fram
 
 
 def decode_frame(data: memoryview, place: int, seed: int, *, verify: bool = True) -> Frame | None:
-    """The whole frame at `place`, its body checked if `verify`; None if any of it is missing or damaged."""
+    """Decode the frame at `place`, checking its body if `verify`. Return None if it is incomplete or damaged."""
     frame = decode_frame_header(data, place, seed)
     if frame is None or frame.end > len(data):
         return None
@@ -216,14 +217,14 @@ def decode_frame(data: memoryview, place: int, seed: int, *, verify: bool = True
 
 
 def frames(data: memoryview, place: int, seed: int, *, verify: bool = True) -> Iterator[Frame]:
-    """The sound frames from `place` on, up to the first that is not."""
+    """Yield the valid frames from `place` on, stopping at the first invalid one."""
     while (frame := decode_frame(data, place, seed, verify=verify)) is not None:
         yield frame
         place = frame.end
 
 
 def frame_headers_after(data: bytes, place: int, seed: int) -> Iterator[Frame]:
-    """Every sound frame header at or above `place`, wherever it stands: what a damaged frame cannot hide."""
+    """Scan for valid frame headers at any offset from `place` on, including those after a damaged frame."""
     found = data.find(FRAME_MAGIC, place)
     while found >= 0:
         frame = decode_frame_header(data, found, seed)
@@ -233,7 +234,7 @@ def frame_headers_after(data: bytes, place: int, seed: int) -> Iterator[Frame]:
 
 
 def records_of(frame: Frame, data: memoryview) -> list[tuple[Position, memoryview]]:
-    """The records of a verified frame with their positions, uncopied."""
+    """Return the records of a verified frame and their positions, without copying."""
     lengths = struct.unpack_from(f"<{frame.record_count}I", data, frame.body_from)
     start = frame.body_from + table_bytes(frame.record_count)
     term, sequence = frame.term, frame.sequence
@@ -245,7 +246,7 @@ def records_of(frame: Frame, data: memoryview) -> list[tuple[Position, memoryvie
 
 
 def follows(last: Position | Frame, frame: Frame) -> bool:
-    """Whether `frame` may come directly after `last` in a chain: batches are counted from 0 in each term."""
+    """Return whether `frame` may directly follow `last` in a chain. Each term numbers its batches from 0."""
     if frame.term == last.term:
         return frame.sequence == last.sequence + 1
     return frame.term > last.term and frame.sequence == 0

@@ -1,18 +1,20 @@
-"""The file log: per pchannel a folder with a chain of files, each written by one term.
+"""The file WAL: one directory per pchannel with a chain of files, each written by a single term.
 
-`chain` reads old files and holds the theory of recovery, `tail` writes new ones, `format` knows the bytes. This module
-owns the order of calls: who may write, what is in flight, who is told what.
+`recovery` reads old files and explains the recovery protocol, `writer` writes new files, and `format` defines the
+bytes. This module coordinates the calls: which writer may write, what is in flight, and which error each caller gets.
 
-Invariants
-- At most one writer per pchannel may write; an opener of a higher term stops it and waits for its disk work to end.
-- `queue` numbers the batches and answers them in order; a run of them costs one hop to a disk thread and one sync.
+Invariants:
 
-Race stories
-1. Two openers of one pchannel, terms 6 and 7. Whichever calls `open` second finds the other's claim: 6 after 7 is
-   refused; 7 after 6 makes 6 fail its next look at the claim, taken after each wait, the last one after `confirm`.
-2. An append is on the disk thread while its writer is fenced. The opener waits for it before it reads, so the batch is
-   either durable, acknowledged and replayed, or none of these; what still waits in memory is refused as fenced.
-3. A file is deleted by truncation while a reader is between two files: the reader is told TruncatedError.
+- At most one writer per pchannel may write. Opening a higher term fences it and waits for its disk I/O to finish.
+- `append.serial` numbers the batches and acknowledges them in order. A run costs one thread hop and one sync.
+
+Races that are handled:
+
+1. Terms 6 and 7 open one pchannel concurrently. The second `open` sees the first one's claim. 6 after 7 is rejected. 7
+   after 6 makes 6 fail its next check of the claim, which follows every await and finally `confirm`.
+2. An append is on the I/O thread when its writer is fenced. The new owner waits for it before reading, so the batch is
+   either durable, acknowledged and replayed, or none of these. Batches still queued in memory get FencedError.
+3. Truncation deletes a file while a reader is between two files. The reader gets TruncatedError.
 """
 
 from __future__ import annotations
@@ -47,11 +49,11 @@ PLACES_MAX: Final = 2 * PENDING_WRITES_MAX
 
 
 def _always() -> None:
-    """The guard of a log that needs none."""
+    """Do nothing: the default guard."""
 
 
 class FileWriter:
-    """`log.LogWriter` on one chain of files."""
+    """A `LogWriter` for one chain of files."""
 
     def __init__(self, runtime: Runtime, tail: Tail, term: int, report: OpenReport, guard: Callable[[], None]) -> None:
         self._compute = runtime.compute
@@ -78,22 +80,21 @@ class FileWriter:
 
     @property
     def files(self) -> list[ChainFile]:
-        """Files of this term, oldest first, as far as they are durable."""
+        """The durable part of this term's files, oldest first."""
         return [*self._closed, self._active]
 
     def forget_files(self, names: set[FileName]) -> None:
-        """Truncation removed these."""
+        """Forget files that truncation has removed."""
         self._closed = [file for file in self._closed if file.name not in names]
 
     async def append(self, records: Sequence[Payload]) -> Position:
         return Position(self._term, await self._queue.put(records), 0)
 
     def stored_at(self, position: Position) -> StoredAt | None:
-        """See `log.PlacingWriter`."""
         return self._placed.get(position.sequence)
 
     async def fence(self, term: int) -> None:
-        """Write nothing more; return when no disk work is under way."""
+        """Reject further writes and wait until no disk I/O is in flight."""
         self._queue.end(FencedError(f"term {self._term} was fenced by term {term}"))
         await self._release(mark=False)
 
@@ -110,18 +111,18 @@ class FileWriter:
     async def _write(self, batches: Sequence[LogBatch]) -> Outcome:
         try:
             outcome = await self._compute.run_io(self._tail.write, batches, self._guard)
-        except OverloadedError as error:  # which would say that the writer goes on
+        except OverloadedError as error:  # passing it on would imply that the writer survives
             return Outcome(0, error=StorageError(error.message))
         self._closed += self._tail.take_closed()
         self._active = self._tail.active
-        # Those of the run before are still there for putters that have not looked yet.
+        # Retain the previous run's locations for callers that have not read them yet.
         self._placed = dict([*self._placed.items(), *self._tail.take_placed()][-PLACES_MAX:])
         return outcome
 
 
 @dataclass(slots=True)
 class _Channel:
-    """What a log knows of one pchannel."""
+    """The in-memory state of one pchannel."""
 
     reader: ChainReader
     claimed: int = 0
@@ -130,19 +131,19 @@ class _Channel:
     """Verified files of lower terms, oldest first."""
     surplus: tuple[FileName, ...] = ()
     surplus_last: Position = ORIGIN
-    """No surplus file holds a record above this one that counts."""
+    """Upper bound on the valid records in the surplus files."""
 
     def still(self, term: int) -> None:
-        """Raise unless `term` is the highest that was claimed."""
+        """Raise FencedError unless `term` is still the highest claimed term."""
         if self.claimed != term:
             raise FencedError(f"term {term} was fenced by term {self.claimed} while it was opening")
 
 
 class FileLog:
-    """`log.Log` in a folder of the local disk.
+    """A `Log` in a local directory.
 
-    `folder` is absolute; the pchannels are folders in it. `guard` is called on a disk thread before each write and
-    raises if this process does not hold the store any more (`FolderLock.check`).
+    `folder` is absolute and has one subdirectory per pchannel. `guard` runs on an I/O thread before each write and
+    raises if this process no longer holds the data directory (`FolderLock.check`).
     """
 
     def __init__(
@@ -164,7 +165,7 @@ class FileLog:
     async def open(self, pchannel: str, term: int, replay_from: Position, confirm: Confirm) -> FileWriter:
         channel = self._channel(pchannel)
         if term <= channel.claimed:
-            raise FencedError(f"{pchannel}: term {channel.claimed} was opened, so term {term} may not")
+            raise FencedError(f"{pchannel}: cannot open term {term}: term {channel.claimed} was opened already")
         channel.claimed = term
         if channel.writer is not None:
             await channel.writer.fence(term)
@@ -192,7 +193,7 @@ class FileLog:
         channel = self._channel(pchannel)
         writer = channel.writer
         if writer is None:
-            raise StorageError(f"{pchannel}: a log is read after it was opened")
+            raise StorageError(f"{pchannel}: the log must be opened before it is read")
         verified = channel.files
         chain = [*verified, *writer.files]
         if chain[0].before > after:
@@ -214,7 +215,7 @@ class FileLog:
     async def truncate(self, pchannel: str, before: Position) -> None:
         channel = self._channel(pchannel)
         if channel.writer is None:
-            raise StorageError(f"{pchannel}: a log is truncated after it was opened")
+            raise StorageError(f"{pchannel}: the log must be opened before it is truncated")
         doomed: list[FileName] = []
         if channel.surplus_last < before:
             doomed.extend(channel.surplus)
@@ -241,11 +242,11 @@ class FileLog:
         try:
             data = self._runtime.files.read(reader.path(file.name), 0, file.kept_bytes)
         except FileNotFoundError:
-            raise TruncatedError(f"{reader.path(file.name)}: truncated while it was to be read") from None
+            raise TruncatedError(f"{reader.path(file.name)}: truncated during the read") from None
         return memoryview(data)
 
     def _remove(self, reader: ChainReader, names: Sequence[FileName]) -> None:
-        """Oldest first, so that an interruption leaves no gap."""
+        """Remove files oldest first, so that an interruption leaves no gap."""
         for name in sorted(names):
             self._runtime.files.remove(reader.path(name))
         self._runtime.files.sync_directory(f"{self._folder}/{reader.pchannel}")
@@ -265,7 +266,7 @@ class FileLog:
 
 
 def _records(data: memoryview, place: int, seed: int, verify: bool) -> tuple[int, list[tuple[Position, memoryview]]]:
-    """Records of the next frames from `place`, and the place after them."""
+    """Decode the next frames from `place`. Return the offset after them and their records."""
     found: list[tuple[Position, memoryview]] = []
     for count, frame in enumerate(frames(data, place, seed, verify=verify), 1):
         found.extend(records_of(frame, data))

@@ -1,24 +1,27 @@
-"""Opening a chain of log files: find its head, prove it whole above replay_from, take the tail not known synced.
+"""WAL recovery: find the newest file of the chain, verify the chain from `replay_from`, and take the unsynced tail.
 
-Theory. A file is written by one term, in one life of one process, and never touched again: an opener only reads old
-files. What an old file holds above its last mark may be nothing but page cache (the writer was killed before its sync,
-or its sync failed and the kernel marked the pages clean), and serving it would promise what a power cut takes back. So
-the opener copies those frames, with their old positions, into its own file and syncs that before it serves. The new
-file's header links to the predecessor and says how many of its bytes belong to the chain. Bytes below a mark, or below
-what a successor's link keeps, were synced: damage there is corruption and refuses to open. Damage above is a torn
-tail, which was never acknowledged: it is left behind and reported.
+A file is written by one term in one process and never modified again; recovery only reads old files. Whatever an old
+file holds after its last sync mark may exist only in the page cache: the writer was killed before its sync, or the sync
+failed and the kernel marked the pages clean. Serving those records would expose data that a power loss can take back.
+So the new owner copies these frames, with their original positions, into its own file and syncs that before it serves.
+The new file's header links to its predecessor and says how many of its bytes belong to the chain.
 
-Race stories
-1. An opener dies while it writes its file. The next one finds a damaged header, or fewer copied frames than the header
-   says, and no frame of the file's own term: the file never served and is passed over. A frame of its own term proves
-   that it did serve, so then the same damage is corruption. Either way its header, where that is sound, proves how
-   far its predecessor was synced.
-2. An opener dies after its file is whole but before its first mark. Nothing tells whether the file or its name was
-   synced, so the next opener copies all of it, links past it to its predecessor, and never depends on it.
-3. A file is damaged at x, and sound frames follow. If one of them carries a mark above x, what is damaged was synced
-   and perhaps acknowledged: corruption. If none does, the disk wrote out of order before a power cut: a torn tail.
-4. Truncation deletes a file and the power fails before the folder is synced: any subset of the names may come back.
-   The chain is followed by links from the head, never by listing, and only down to replay_from.
+Bytes before a sync mark, or within the length that a successor's link records, were synced: damage there is corruption,
+and the open fails. Later damage is a torn tail, which was never acknowledged: it is left behind and reported.
+
+Cases that are handled:
+
+1. An owner crashes while writing its first file. The next one finds a damaged header, or fewer copied frames than the
+   header says, and no frame of the file's own term. The file never served and is skipped. A frame of its own term would
+   prove that it did serve, and the same damage is then corruption. Either way, a valid header proves how far the
+   predecessor was synced.
+2. An owner crashes after its file is complete but before its first sync mark. Nothing shows whether the file or its
+   name was synced, so the next owner copies all of it, links to its predecessor instead, and never depends on it.
+3. A file is damaged at offset x, and valid frames follow. If one of them has a sync mark beyond x, the damaged bytes
+   were synced and perhaps acknowledged: corruption. Otherwise the disk reordered writes before a power loss: a torn
+   tail.
+4. Truncation deletes files and power fails before the directory is synced, so any subset of them may reappear. The
+   chain is therefore followed by links from its head, never by listing, and only back to `replay_from`.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ from elanus.wal.log import OpenReport
 
 @dataclass(frozen=True, slots=True)
 class ChainFile:
-    """A file whose first `kept_bytes` belong to the chain; `before` and `last` are the last records below and in it."""
+    """A file whose first `kept_bytes` are in the chain. `before` is the last record before it, `last` its own last."""
 
     name: FileName
     kept_bytes: int
@@ -55,18 +58,18 @@ class ChainFile:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """What an opener needs in order to write its own file."""
+    """What a new owner needs to write its first file."""
 
     link: Predecessor | None = None
     last: Position = ORIGIN
-    """The last record of the chain below the new file."""
+    """The chain's last record before the new file."""
     tail: tuple[Frame, ...] = ()
-    """Frames to copy, out of `tail_data`."""
+    """Frames to copy from `tail_data`."""
     tail_data: memoryview = field(default_factory=lambda: memoryview(b""))
     files: tuple[ChainFile, ...] = ()
-    """Verified files at or above replay_from, oldest first, without the new one."""
+    """Verified files with records from `replay_from` on, oldest first, excluding the new file."""
     surplus: tuple[FileName, ...] = ()
-    """Files that nothing at or above replay_from needs."""
+    """Files that a replay from `replay_from` does not need."""
     report: OpenReport = field(default_factory=OpenReport)
 
     @property
@@ -77,26 +80,26 @@ class Recovery:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """A file read through, as far as its frames are sound."""
+    """A file, scanned up to its first invalid frame."""
 
     header: FileHeader
     data: bytes
     sound_bytes: int
     mark: int
-    """Up to where the file is known to have been synced; 0 if nothing says so."""
+    """Offset up to which the file is known to be synced; 0 if there is no sync mark."""
     marked_last: Position
-    """The last record below the mark."""
+    """The last record before the sync mark."""
     tail: tuple[Frame, ...]
-    """Batches from the mark on."""
+    """The batches after the sync mark."""
 
     @property
     def last(self) -> Position:
-        """The last record of all."""
+        """The last valid record."""
         return self.tail[-1].last if self.tail else self.marked_last
 
 
 class ChainReader:
-    """Reads the files of one pchannel. Blocking: runs on a disk thread."""
+    """Reads the WAL files of one pchannel. Blocking: call it on an I/O thread."""
 
     def __init__(self, files: Files, folder: str, pchannel: str) -> None:
         self._files = files
@@ -104,19 +107,18 @@ class ChainReader:
         self.pchannel = pchannel
 
     def path(self, name: FileName) -> str:
-        """Where the file stands."""
         return f"{self._folder}/{name}"
 
     def names(self) -> list[FileName]:
-        """All log files of the folder, oldest first."""
+        """Return the WAL files in the directory, oldest first."""
         parsed = (FileName.parse(name) for name in self._files.list(self._folder))
         return sorted(name for name in parsed if name is not None)
 
     def recover(self, term: int, replay_from: Position) -> Recovery:
-        """Everything the opener of `term` must know. FencedError, CorruptedError as `Log.open` says."""
+        """Recover the chain for the new owner of `term`. Raises FencedError or CorruptedError like `Log.open`."""
         names = self.names()
         if names and names[-1].term >= term:
-            raise FencedError(f"{self.pchannel}: term {names[-1].term} was opened, so term {term} may not")
+            raise FencedError(f"{self.pchannel}: cannot open term {term}: term {names[-1].term} was opened already")
         head, abandoned = self._head(names)
         if head is None:
             if replay_from > ORIGIN:
@@ -126,7 +128,7 @@ class ChainReader:
         return self._from_head(head, abandoned, names, replay_from)
 
     def _head(self, names: list[FileName]) -> tuple[_Loaded | None, list[FileName]]:
-        """The newest file that is whole, and the newer ones that never served (stories 1 and 2)."""
+        """Return the newest complete file, and the newer files that never served (cases 1 and 2)."""
         abandoned: list[FileName] = []
         proven: dict[FileName, int] = {}
         for name in reversed(names):
@@ -169,7 +171,7 @@ class ChainReader:
         return Recovery(link, last, tail, memoryview(head.data), files, surplus, report)
 
     def _verify_chain(self, header: FileHeader, replay_from: Position) -> tuple[tuple[ChainFile, ...], int]:
-        """Follow the links down to replay_from; every kept byte on the way must be sound."""
+        """Follow the links back to `replay_from`, verifying every byte that belongs to the chain."""
         found: list[ChainFile] = []
         total = 0
         while header.link is not None and header.last >= replay_from:
@@ -195,7 +197,7 @@ class ChainReader:
         return loaded
 
     def _load(self, name: FileName, data: bytes) -> _Loaded | None:
-        """One pass over a file; only the frames after the newest mark are kept, so that memory stays small."""
+        """Scan a file once. To bound memory, retain only the frames after the newest sync mark."""
         header = decode_file_header(data, name, self.pchannel)
         if header is None:
             return None
@@ -217,7 +219,7 @@ class ChainReader:
         return _Loaded(header, data, sound_bytes, mark, marked_last, tuple(tail))
 
     def _refuse_damage_below_a_mark(self, loaded: _Loaded, proven: int) -> None:
-        """Story 3; `proven` is how far newer files' links say that this one was synced."""
+        """Detect corruption as in case 3. `proven` is the synced length that newer files' links record."""
         name = loaded.header.name
         later = frame_headers_after(loaded.data, loaded.sound_bytes, name.seed(self.pchannel))
         mark = max((frame.synced_through for frame in later), default=0)

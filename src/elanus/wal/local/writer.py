@@ -1,9 +1,10 @@
-"""The growing end of a file log: the only code that writes log files. Blocking, one call at a time, on a disk thread.
+"""The only code that writes WAL files. Blocking: it runs on an I/O thread, one call at a time.
 
-Invariants
-- Before a file takes its first own frame, its header, its copied frames and its name are synced.
-- A file is rolled only when all of it is synced, so that its successor may link to every byte of it.
-- After any error nothing more is written: the successor reads what is there.
+Invariants:
+
+- A file's header, copied frames and name are synced before it gets the first frame of its own term.
+- A file is rolled over only when it is fully synced, so that its successor may link to all of it.
+- After any error nothing more is written. The next owner recovers what is there.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _COPY_PARTS_MAX: Final = 1020
 
 
 class Tail:
-    """The open file of one term and the chain it closed behind itself."""
+    """Writes the files of one term: the active file, and those that it has rolled over."""
 
     def __init__(self, files: Files, folder: str, pchannel: str, term: int, file_bytes_max: int) -> None:
         self._files = files
@@ -49,27 +50,27 @@ class Tail:
         self._synced = 0
         self._last = ORIGIN
         self._writing = False
-        """Whether bytes of a batch are being written, or were when an error came."""
+        """Whether a batch is being written, or was when an error occurred."""
         self._closed: list[ChainFile] = []
         self._placed: list[tuple[int, StoredAt]] = []
 
     @property
     def active(self) -> ChainFile:
-        """The open file, as far as it is durable."""
+        """The durable part of the active file."""
         return ChainFile(self._header.name, self._synced, self._header.last, self._last)
 
     def take_closed(self) -> list[ChainFile]:
-        """Files of this term that were rolled since the last call, oldest first."""
+        """Return the files rolled over since the last call, oldest first."""
         closed, self._closed = self._closed, []
         return closed
 
     def take_placed(self) -> list[tuple[int, StoredAt]]:
-        """Number of each large batch that was written since the last call, and where its first record begins."""
+        """Return the sequence number and first record's location of each large batch written since the last call."""
         placed, self._placed = self._placed, []
         return placed
 
     def begin(self, recovery: Recovery) -> None:
-        """Write the term's first file with the tail of the old chain; durable on return."""
+        """Write and sync the term's first file, with the unsynced tail of the old chain."""
         seed = FileName(self._term, 0).seed(self._pchannel)
         place = FILE_HEADER_BYTES
         copies: list[tuple[Frame, list[bytes | memoryview]]] = []
@@ -82,7 +83,7 @@ class Tail:
         self._last = recovery.end
 
     def write(self, batches: Sequence[LogBatch], guard: Callable[[], None]) -> Outcome:
-        """Write the batches in order and sync once. After an outcome with an error no other call may follow."""
+        """Write the batches in order and sync once. Must not be called again after an outcome with an error."""
         synced = written = 0
         try:
             guard()
@@ -105,7 +106,7 @@ class Tail:
         return Outcome(written)
 
     def close(self, *, mark: bool) -> None:
-        """Close the file; with `mark` and something unmarked in it, first record that all of it is synced."""
+        """Close the file. With `mark`, first append a sync mark if the term has written to the file."""
         file, self._file = self._file, None
         if file is None:
             return
@@ -120,7 +121,7 @@ class Tail:
             file.close()
 
     def discard(self) -> None:
-        """Take back a file that never served."""
+        """Close and delete a file that never served."""
         self.close(mark=False)
         self._files.remove(f"{self._folder}/{self._header.name}")
 
@@ -135,7 +136,7 @@ class Tail:
         if self._synced:
             self._closed.append(self.active)
         self._header = header
-        self._place = self._synced = 0  # until the file is whole; nothing is read of it if that fails
+        self._place = self._synced = 0  # until the file is complete; it is not read if that fails
         file.append(encode_file_header(header, self._pchannel))
         for start in range(0, len(parts), _COPY_PARTS_MAX):
             file.gather(parts[start : start + _COPY_PARTS_MAX])
@@ -145,7 +146,7 @@ class Tail:
         self._place = self._synced = header.own_from
 
     def _check_room(self, batches: Sequence[LogBatch]) -> None:
-        """Refuse before the first byte what would not fit: so most full disks leave nothing in doubt."""
+        """Raise DiskFullError before writing if the batches do not fit, so that the outcome is usually certain."""
         needed = sum(batch.size for batch in batches) + FILE_HEADER_BYTES
         free = self._files.free_bytes(self._folder)
         if free < needed:

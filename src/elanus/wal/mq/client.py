@@ -1,8 +1,8 @@
-"""What the log on a broker (`wal.broker`) asks of a broker's client: messages of one topic, in one order for everybody.
+"""The interface that the message queue WAL (`wal.mq.log`) needs from a broker client: totally ordered topics.
 
-Nothing is asked about who may append, about copies of a message, or about messages whose answer was lost: the rule over
-the messages (`wal.acceptance`) settles that. Two things an adapter must not do: reorder the messages of one sender as
-long as none of them fails, and lose one that it said was appended.
+It makes no demands about who may append, duplicate messages or lost acknowledgements; the rule in `fencing` handles
+those. An adapter must guarantee two things: it does not reorder one sender's messages as long as none fails, and it
+does not lose an acknowledged message.
 """
 
 from __future__ import annotations
@@ -14,44 +14,44 @@ from elanus.base.errors import Action, StorageError
 
 
 class UnsafeTopicError(StorageError):
-    """The broker may lose what it acknowledged; the message says which setting to change. Nothing was done."""
+    """The broker may lose acknowledged messages. The error says which setting to change. Nothing was written."""
 
     code = 1001
     action = Action.UNSUPPORTED
 
 
 class Offset(NamedTuple):
-    """Where a message stands in its topic; compares in the topic's order."""
+    """The offset of a message in its topic. Compares in topic order."""
 
     run: int
-    """Pulsar's ledger; 0 where messages are numbered through."""
+    """Pulsar's ledger id; 0 for brokers that number messages consecutively."""
     number: int
 
     def follows(self, other: Offset) -> bool:
-        """Whether certainly no message stands between the two."""
+        """Return whether this offset certainly follows `other` directly."""
         return self.run == other.run and self.number == other.number + 1
 
 
 class Beginning(NamedTuple):
-    """The first message that the topic keeps."""
+    """The first message that the topic retains."""
 
     offset: Offset
     cut: bool
-    """There was one before it. The first one kept is then the one that `Topic.truncate` was given."""
+    """Whether the topic was truncated. The first message is then the one passed to `Topic.truncate`."""
 
 
 class TopicReader(Protocol):
-    """Reads a topic message by message."""
+    """A sequential reader of a topic."""
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
-        """The next messages, at least one; waits for them as long as it takes. A caller that is cancelled loses none.
+        """Return the next one or more messages, waiting indefinitely. Cancellation loses no message.
 
-        TruncatedError when some of them were deleted. After StorageError the call may be repeated.
+        Raises TruncatedError if some of them were deleted. The call may be retried after StorageError.
         """
         ...
 
     async def close(self) -> None:
-        """Give back what the reader holds. Idempotent."""
+        """Release the reader's resources. Idempotent."""
         ...
 
 
@@ -59,27 +59,27 @@ class Topic(Protocol):
     """The messages of one pchannel."""
 
     name: str
-    """For messages to the operator."""
+    """The topic's name, for error messages."""
     message_bytes_max: int
 
     def append(self, message: bytes) -> Awaitable[Offset | None]:
-        """Append a message; where it stands, once it is durable, or None when the broker does not say.
+        """Append a message. Once it is durable, the result is its offset, or None if the broker reports none.
 
-        Not a coroutine: messages are sent in the order of the calls, however late their answers are awaited. Every
-        failure means that the message may be there, or may come to be there later: OutcomeUnknownError, StorageError.
+        This is not a coroutine: messages are sent in call order, however late the results are awaited. After any
+        failure (OutcomeUnknownError, StorageError) the message may be in the topic or may appear there later.
         """
         ...
 
     async def beginning(self) -> Beginning:
-        """Where the topic begins now; where the first message will stand if it has none. StorageError."""
+        """Return the topic's current start; if it is empty, the offset of its first message. Raises StorageError."""
         ...
 
     def read(self, start: Offset) -> TopicReader:
-        """Read from the message at `start` on, inclusive."""
+        """Return a reader that starts at `start`, inclusive."""
         ...
 
     async def truncate(self, before: Offset) -> None:
-        """Let the messages below `before` go. StorageError."""
+        """Allow the messages before `before` to be deleted. Raises StorageError."""
         ...
 
 
@@ -87,5 +87,8 @@ class Broker(Protocol):
     """All topics of one store."""
 
     async def topic(self, pchannel: str) -> Topic:
-        """The topic of a pchannel, made if need be. UnsafeTopicError if it may forget; StorageError."""
+        """Return a pchannel's topic, creating it if needed.
+
+        Raises UnsafeTopicError if it may lose messages, and StorageError if the broker fails.
+        """
         ...

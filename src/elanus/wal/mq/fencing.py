@@ -1,18 +1,18 @@
-"""What counts in a log on a broker: the one rule that its owners, openers and readers all compute.
+"""The acceptance rule of the message queue WAL, which owners and readers all evaluate in the same way.
 
-A broker keeps messages in one order for everybody, but anybody may append: an owner that was superseded and does not
-know it yet, or a client that sends again what had arrived. So the order alone does not say what the log holds; this
-rule over the order does, and no fencing by the broker is needed:
+A broker totally orders messages, but any client may append: a superseded owner that does not know it yet, or a producer
+that resends a message that had arrived. So the order alone does not define the log's content. This rule over the order
+does, and it needs no fencing by the broker:
 
-    open(t)       counts if t is above the current term; t is the current term from then on
-    data(t, n)    counts if t is the current term and n is its next number, from 0
+    open(t)       is accepted if t is above the current term; t then becomes the current term
+    data(t, n)    is accepted if t is the current term and n is its next message number, from 0
     all else      is ignored
 
-Whoever reads from the beginning comes to the same result. So does whoever begins at a message that counted, as a
-truncated log does, with `CUT` instead of `WHOLE`: data of a term above the current one prove that their open stood
-before the beginning, as an owner sends none before its open has counted. Should such a log begin with a message that
-did not count after all, then the data taken wrongly belong to lower terms than the true one there: whoever asks for
-records above some position that the log still holds is not shown them.
+All readers that start at the beginning get the same result. So does a reader that starts at an accepted message, as in
+a truncated log, if it uses `CUT` instead of `WHOLE`: data of a higher term proves that the term's open came before the
+start, because an owner sends no data until its open is accepted. If such a log does start with a message that was not
+accepted, the wrongly accepted data belongs to lower terms than the true one at that point. A reader that asks for
+records after a position that the log still holds never sees it.
 """
 
 from __future__ import annotations
@@ -22,36 +22,38 @@ from typing import Final, NamedTuple
 
 
 class Kind(IntEnum):
-    """What a message is for."""
+    """The type of a message."""
 
     OPEN = 1
-    """Its sender wants to own the log from here on."""
+    """The sender claims ownership of the log from here on."""
     DATA = 2
     MARK = 3
-    """Never counts. Whoever reads up to its own mark has read all that was in the log before."""
+    """A read barrier, never accepted. A reader that reaches its own mark has read everything that preceded it."""
 
 
 class Claim(NamedTuple):
-    """The part of a message that the rule looks at."""
+    """The header fields of a message that the rule evaluates."""
 
     kind: Kind
     term: int
     number: int
-    """Of DATA: how many messages of the term come before."""
+    """For DATA, the number of earlier messages in the term."""
     token: int
-    """Names the sender's attempt, 64 bits: by it an opener knows its own OPEN, and a copy of it, from that of another
-    one with the same term."""
+    """A 64-bit id of the sender's attempt.
+
+    It distinguishes an owner's own OPEN, and duplicates of it, from another OPEN with the same term.
+    """
 
 
 class Standing(NamedTuple):
-    """What all messages so far amount to."""
+    """The state of the rule after the messages so far."""
 
     term: int = 0
     next_number: int = 0
     opener: int = 0
-    """Token of the OPEN that began the term; 0 where that was cut off."""
+    """Token of the OPEN that started the term; 0 if that message was truncated."""
     cut: bool = False
-    """Reading did not begin with the log's first message."""
+    """Whether reading started after the log's first message."""
 
 
 WHOLE: Final = Standing()
@@ -59,7 +61,7 @@ CUT: Final = Standing(cut=True)
 
 
 def accept(standing: Standing, claim: Claim) -> Standing | None:
-    """The standing after a message that counts; None if it is to be ignored."""
+    """Return the state after an accepted message, or None if the message is ignored."""
     kind, term, number, token = claim
     if kind == Kind.OPEN and term > standing.term:
         return Standing(term, 0, token, standing.cut)

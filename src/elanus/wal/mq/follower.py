@@ -1,8 +1,8 @@
-"""Reading a log on a broker without the right to append to it.
+"""Read-only tailing of the message queue WAL.
 
-Evidence that nothing was acknowledged beyond what was read comes from a mark, a message that never counts: whoever has
-read up to its own mark has read all that was in the topic when the mark was sent. The end that a broker tells proves
-nothing: a leader that was replaced and does not know it yet tells an old one.
+To prove that nothing was acknowledged beyond what it has read, a follower appends a mark, a message that is never
+accepted. Once it reads its own mark, it has read everything that was in the topic when the mark was sent. The end
+offset that a broker reports proves nothing, because a replaced partition leader may report a stale one.
 """
 
 from __future__ import annotations
@@ -20,8 +20,7 @@ from elanus.wal.mq.reader import Counting, Entry, append_note, records_of
 
 
 class BrokerFollower:
-    """`log.Follower` on a topic. Whoever needs more, `next` or `at_end`, reads for both; no message is lost when it is
-    cancelled."""
+    """A `Follower` for a topic. `next` and `at_end` share one reader, and cancelling either loses no message."""
 
     def __init__(self, runtime: Runtime, broker: Broker, pchannel: str, after: Position) -> None:
         self._runtime = runtime
@@ -33,9 +32,9 @@ class BrokerFollower:
         self._reader: TopicReader | None = None
         self._counting: Counting
         self._whole = False
-        """The topic still had its first message, or the first entry was seen not to lie above where following began."""
+        """Whether no needed record is missing: the topic was never truncated, or its first entry is early enough."""
         self._passed: Offset | None = None
-        """The last message read; its entry may still wait in `_entries`."""
+        """The last message read. Its entry may still be queued in `_entries`."""
         self._entries: deque[Entry] = deque()
         self._found: list[tuple[Position, memoryview]] = []
 
@@ -84,7 +83,7 @@ class BrokerFollower:
             return self._topic
 
     async def _read(self) -> None:
-        """One step. What has left the reader is kept in `_entries` before anything else is awaited."""
+        """Read one step. Messages are saved in `_entries` before the next await, so cancellation loses none."""
         assert self._topic is not None and self._reader is not None
         if not self._entries:
             for offset, data in await self._reader.next():

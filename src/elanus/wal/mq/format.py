@@ -1,12 +1,13 @@
-"""Bytes of the log on a broker: batches as one or more messages below the broker's limit. Little-endian.
+"""Message format of the message queue WAL: batches split into messages within the broker's limit. Little-endian.
 
     message    magic 4s | version u8 | kind u8 | part u16 | part_count u16 | zero u16
                | term u64 | number u64 | token u64 | first_sequence u64        44 bytes
                | body
-    entry      frames of `wal.format`, one per batch, consecutive batches of one term; the bodies of its messages joined
+    entry      the joined bodies of its messages: one `wal.local.format` frame for each consecutive batch of a term
 
-An entry is what is sent, counted and read as one: its parts have consecutive numbers, and one whose last part does not
-count never happened. Frames are seeded with the pchannel, so that messages of another topic do not pass.
+An entry is the unit that is sent, accepted and read. Its parts have consecutive message numbers, and it is discarded
+unless its last part is accepted. Frame checksums are seeded with the pchannel, so messages from another topic are
+rejected.
 """
 
 from __future__ import annotations
@@ -33,30 +34,30 @@ PARTS_MAX: Final = (1 << 16) - 1
 
 
 class Message(NamedTuple):
-    """A message as read."""
+    """A decoded message."""
 
     claim: Claim
     first_sequence: int
-    """Number of the entry's first batch in its term."""
+    """Sequence number of the entry's first batch."""
     part: int
     part_count: int
     body: memoryview
 
     @property
     def is_last(self) -> bool:
-        """Whether it completes its entry."""
+        """Whether this is the last part of its entry."""
         return self.part + 1 == self.part_count
 
 
 def encode_note(kind: Kind, term: int, token: int) -> bytes:
-    """An OPEN or a MARK."""
+    """Encode an OPEN or MARK message."""
     return _header(Claim(kind, term, 0, token), 0, 0, 1)
 
 
 def encode_entry(
     pchannel: str, first: Claim, first_sequence: int, batches: Sequence[Sequence[Payload]], message_bytes_max: int
 ) -> list[bytes]:
-    """The messages of the entry with these batches: messages are numbered from `first.number` on."""
+    """Encode these batches as the messages of one entry, numbered from `first.number`."""
     seed, place = crc32(pchannel.encode()), 0
     pieces: list[bytes | memoryview] = []
     for offset, records in enumerate(batches):
@@ -77,7 +78,7 @@ def _header(claim: Claim, first_sequence: int, part: int, part_count: int) -> by
 
 
 def _cut(pieces: Sequence[bytes | memoryview], size: int) -> Iterator[list[memoryview]]:
-    """The pieces in groups of `size` bytes, the last one smaller."""
+    """Regroup the buffers into groups of `size` bytes; the last may be smaller."""
     group: list[memoryview] = []
     room = size
     for piece in pieces:
@@ -93,12 +94,12 @@ def _cut(pieces: Sequence[bytes | memoryview], size: int) -> Iterator[list[memor
 
 
 def decode_message(data: bytes | memoryview, name: str) -> Message:
-    """A message of the topic `name`. CorruptedError; FormatError for another version."""
+    """Decode a message of the topic `name`. Raises CorruptedError, or FormatError for another version."""
     if len(data) < HEADER_BYTES:
-        raise CorruptedError(f"{name}: holds a message of {len(data)} bytes, which is none of a log")
+        raise CorruptedError(f"{name}: contains a message of {len(data)} bytes that is not a WAL message")
     magic, version, kind, part, part_count, _, term, number, token, first = _HEADER.unpack_from(data)
     if magic != MAGIC:
-        raise CorruptedError(f"{name}: holds a message that is none of a log")
+        raise CorruptedError(f"{name}: contains a message that is not a WAL message")
     if version != FORMAT_VERSION or kind not in Kind.__members__.values():
         raise FormatError(
             f"{name}: holds a message of version {version}, kind {kind}; this build reads {FORMAT_VERSION}"
@@ -109,7 +110,7 @@ def decode_message(data: bytes | memoryview, name: str) -> Message:
 def decode_entry(
     pchannel: str, first: tuple[int, int], bodies: Sequence[memoryview], name: str
 ) -> list[tuple[Position, memoryview]]:
-    """The records, with their positions, of the entry whose first batch is `first` (term, sequence). CorruptedError."""
+    """Return the records and positions of the entry starting at `first` (term, sequence). Raises CorruptedError."""
     data = bodies[0] if len(bodies) == 1 else memoryview(b"".join(bodies))
     found: list[tuple[Position, memoryview]] = []
     place, (term, sequence) = 0, first

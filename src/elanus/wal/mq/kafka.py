@@ -1,12 +1,12 @@
-"""The log's topics on Kafka, by confluent-kafka: `topic.Broker` for `wal.broker`.
+"""The Kafka adapter of the message queue WAL, built on confluent-kafka.
 
-One producer serves all topics of the process. Its answers come while somebody polls, which a disk thread does as long
-as messages are in flight. A fatal error ends the producer for everybody: the next append makes a new one; each writer
-that had something in flight has failed by then, and ends.
+One producer serves all topics of the process. Delivery reports arrive only during a poll, so an I/O thread polls while
+messages are in flight. A fatal error ends the producer for all topics, and the next append creates a new one. By then
+every writer that had messages in flight has failed.
 
-Consumers fetch ahead on threads of their own; they are asked without waiting, so that a follower holds no thread. Two
-of their defaults would be wrong here: a position that is gone must be an error, not a jump to the end, and transactions
-of strangers must not be waited for.
+Consumers prefetch on their own threads and are polled without blocking, so a follower occupies no thread. Two consumer
+defaults are overridden: a deleted offset must be an error and not a jump to the end, and other clients' transactions
+must not be waited for.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from elanus.wal.mq.client import Beginning, Offset, UnsafeTopicError
 from elanus.wal.mq.kafka_settings import KafkaLocation, faults, new_topic
 
 APPEND_WITHIN_S: Final = 60.0
-"""A message whose fate is unknown after this ends its writer."""
+"""Delivery timeout. A message that is unacknowledged after it ends its writer."""
 CALL_WITHIN_S: Final = 15.0
 MESSAGE_BYTES_MAX: Final = 999_000
-"""What the client sends at its defaults."""
+"""The largest message that the client sends with its default settings."""
 ENVELOPE_BYTES: Final = 512
-"""More than Kafka adds to a message; a topic's limit includes it."""
+"""Upper bound on Kafka's overhead per message, which counts towards a topic's size limit."""
 MESSAGES_READ_MAX: Final = 512
 READ_AHEAD_KBYTES: Final = 16 * 1024
 IDLE_CONSUMERS_MAX: Final = 4
@@ -50,8 +50,10 @@ def _library() -> Any:
 
 
 class KafkaBroker:
-    """`topic.Broker` on a Kafka cluster. MissingLibraryError; StoreRefusesError: the options are wrong. Nobody is asked
-    before the first topic is."""
+    """A `Broker` for a Kafka cluster. It makes no request until the first topic is needed.
+
+    Raises MissingLibraryError if confluent-kafka is not installed, and StoreRefusesError if the options are invalid.
+    """
 
     def __init__(self, runtime: Runtime, location: KafkaLocation, *, call_within_s: float = CALL_WITHIN_S) -> None:
         self.runtime = runtime
@@ -59,13 +61,13 @@ class KafkaBroker:
         self._location = location
         self._call_within_s = call_within_s
         self._trouble = ""
-        """What the client complained of last; its own errors rarely say why."""
+        """The client's last error callback. Errors of individual calls rarely give the cause."""
         self._common = {
             "bootstrap.servers": location.servers,
             "client.id": "elanus",
             "log_level": 0,
             "error_cb": self._complain,
-            "reconnect.backoff.max.ms": 1000,  # by default a broker that is back may wait 10 s for its clients
+            "reconnect.backoff.max.ms": 1000,  # the default delays reconnecting by up to 10 s
             **location.options,
         }
         try:
@@ -76,7 +78,7 @@ class KafkaBroker:
         self._idle: list[Any] = []
 
     async def topic(self, pchannel: str) -> KafkaTopic:
-        """See Broker. Its settings are looked at every time: somebody may have changed them."""
+        """Return a pchannel's topic. Its configuration is checked on every call, since it may have changed."""
         name = self._location.topic(pchannel)
         try:
             partitions = await self._partitions(name)
@@ -92,11 +94,11 @@ class KafkaBroker:
         found = await self.answer(self.admin.describe_configs([resource])[resource])
         settings = {key: entry.value for key, entry in found.items()}
         if wrong := faults(len(partitions[0].replicas), settings):
-            raise UnsafeTopicError(f"{name}: may lose what was acknowledged. Give the topic {'; '.join(wrong)}")
+            raise UnsafeTopicError(f"{name}: may lose acknowledged writes. Give the topic {'; '.join(wrong)}")
         return KafkaTopic(self, name, min(MESSAGE_BYTES_MAX, int(settings["max.message.bytes"]) - ENVELOPE_BYTES))
 
     async def _partitions(self, name: str) -> Any:
-        """A request that names the topic, and does not make it."""
+        """Return the topic's partitions, with a request that does not auto-create it."""
         return (await self.answer(self.admin.describe_topics(self.library.TopicCollection([name]))[name])).partitions
 
     async def _create(self, name: str) -> None:
@@ -109,12 +111,12 @@ class KafkaBroker:
                 return
             told = ", ".join(f"{key}={value}" for key, value in settings.items())
             raise StorageError(
-                f"{name}: the topic could not be made ({error.message}). Make it with one partition, "
+                f"{name}: the topic could not be created ({error.message}). Create it with one partition, "
                 f"a replication factor of {replicas}, and {told}"
             ) from None
 
     async def _new_partitions(self, name: str) -> Any:
-        """Brokers know a new topic only after a moment."""
+        """Wait for a new topic to become visible to the brokers, and return its partitions."""
         for _ in range(_VISIBLE_TRIES):
             try:
                 return await self._partitions(name)
@@ -122,11 +124,11 @@ class KafkaBroker:
                 if error.name != _MISSING:
                     raise
             await self.runtime.clock.sleep(_VISIBLE_PAUSE_S)
-        raise StorageError(f"{name}: the topic was made, and is not to be found yet")
+        raise StorageError(f"{name}: the topic was created but is not visible yet")
 
-    # --- answers ----------------------------------------------------------------------------------------------------
+    # --- admin responses --------------------------------------------------------------------------------------------
     async def answer(self, future: Any) -> Any:
-        """The answer of the admin's client. KafkaError, StorageError."""
+        """Await a future of the admin client. Raises KafkaError, or StorageError on a timeout."""
         try:
             return await self.runtime.tasks.timeout(self._call_within_s, _result(future))
         except TimeoutError:
@@ -136,14 +138,14 @@ class KafkaBroker:
             raise self.error(error.args[0]) from None
 
     def error(self, error: Any) -> KafkaError:
-        """What the client said, as ours."""
+        """Convert a client error to a KafkaError."""
         why = f" ({self._trouble})" if self._trouble and error.code() < 0 else ""
         return KafkaError(f"kafka://{self._location.servers}: {error.str()}{why}", error.name())
 
     def _complain(self, error: Any) -> None:
         self._trouble = error.str()
 
-    # --- what topics share ------------------------------------------------------------------------------------------
+    # --- shared producer and consumers ------------------------------------------------------------------------------
     def send(self, topic: str, message: bytes) -> asyncio.Future[Offset | None]:
         """Append to a topic."""
         if self._sender is None or self._sender.ended:
@@ -151,11 +153,11 @@ class KafkaBroker:
         return self._sender.send(topic, message)
 
     def take_consumer(self) -> Any:
-        """A consumer that is assigned to nothing."""
+        """Return an unassigned consumer, from the pool if possible."""
         if self._idle:
             return self._idle.pop()
         settings = {
-            "group.id": "elanus",  # asked for, and not used: nothing is committed
+            "group.id": "elanus",  # required but unused: no offsets are committed
             "enable.auto.commit": False,
             "auto.offset.reset": "error",
             "isolation.level": "read_uncommitted",
@@ -166,7 +168,7 @@ class KafkaBroker:
         return self.library.Consumer(self._common | settings)
 
     async def give_back(self, consumer: Any) -> None:
-        """The consumer is not needed any more."""
+        """Return a consumer to the pool, or close it if the pool is full."""
         consumer.unassign()
         if len(self._idle) < IDLE_CONSUMERS_MAX:
             self._idle.append(consumer)
@@ -176,7 +178,7 @@ class KafkaBroker:
 
 
 class KafkaError(StorageError):
-    """What Kafka, or its client, answered; `name` is the error's name there."""
+    """An error from Kafka or its client. `name` is librdkafka's name for it."""
 
     def __init__(self, message: str, name: str) -> None:
         super().__init__(message)
@@ -192,7 +194,7 @@ class _Sender:
 
     def __init__(self, broker: KafkaBroker, common: dict[str, Any]) -> None:
         self.ended = False
-        """A fatal error has ended it."""
+        """Whether a fatal error has ended the producer."""
         self._broker = broker
         self._in_flight = 0
         self._polling = False
@@ -200,7 +202,7 @@ class _Sender:
             "acks": "all",
             "enable.idempotence": True,
             "linger.ms": 0,
-            "batch.num.messages": 1,  # several in one request would count as one message to the topic's limit
+            "batch.num.messages": 1,  # the topic's size limit applies to a whole producer batch
             "message.timeout.ms": int(APPEND_WITHIN_S * 1000),
         }
         self._producer = broker.library.Producer(common | settings)
@@ -209,7 +211,7 @@ class _Sender:
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[Offset | None] = loop.create_future()
 
-        def delivered(error: Any, sent: Any) -> None:  # on the thread that polls
+        def delivered(error: Any, sent: Any) -> None:  # runs on the polling thread
             loop.call_soon_threadsafe(self._settle, answer, error, sent.offset())
 
         try:
@@ -245,7 +247,7 @@ class _Sender:
 
 
 class KafkaTopic:
-    """`topic.Topic` on a topic of one partition."""
+    """A `Topic` backed by a single-partition Kafka topic."""
 
     def __init__(self, broker: KafkaBroker, name: str, message_bytes_max: int) -> None:
         self.name = name
@@ -253,11 +255,9 @@ class KafkaTopic:
         self._broker = broker
 
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
-        """See Topic."""
         return self._broker.send(self.name, message)
 
     async def beginning(self) -> Beginning:
-        """See Topic."""
         admin = self._broker.library.admin
         partition = self._partition()
         asked = self._broker.admin.list_offsets({partition: admin.OffsetSpec.earliest()})
@@ -265,11 +265,9 @@ class KafkaTopic:
         return Beginning(Offset(0, offset), cut=offset > 0)
 
     def read(self, start: Offset) -> KafkaReader:
-        """See Topic."""
         return KafkaReader(self._broker, self._partition(start.number))
 
     async def truncate(self, before: Offset) -> None:
-        """See Topic."""
         partition = self._partition(before.number)
         await self._broker.answer(self._broker.admin.delete_records([partition])[partition])
 
@@ -278,7 +276,7 @@ class KafkaTopic:
 
 
 class KafkaReader:
-    """`topic.TopicReader`."""
+    """A `TopicReader` backed by a Kafka consumer."""
 
     def __init__(self, broker: KafkaBroker, start: Any) -> None:
         self._broker = broker
@@ -287,10 +285,9 @@ class KafkaReader:
         self._consumer.assign([start])
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
-        """See TopicReader."""
         pause_s = 0.0
         while True:
-            # Gives way also when messages are there: a replay must not hold the loop.
+            # Yield even if messages are available: a replay must not block the event loop.
             await self._broker.runtime.clock.sleep(pause_s)
             found = []
             for message in self._consumer.consume(MESSAGES_READ_MAX, 0):
@@ -303,14 +300,13 @@ class KafkaReader:
             pause_s = min(max(POLL_S, 2 * pause_s), POLL_MAX_S)
 
     def _raise(self, error: Any) -> None:
-        """Unless the client will get over it by itself."""
+        """Raise the error unless the client recovers from it by itself."""
         if error.name() == "_AUTO_OFFSET_RESET":
             raise TruncatedError(f"{self._name}: {error.str()}")
         if not error.retriable() and not error.name().startswith("_"):
             raise self._broker.error(error)
 
     async def close(self) -> None:
-        """See TopicReader."""
         consumer, self._consumer = self._consumer, None
         if consumer is not None:
             await self._broker.give_back(consumer)

@@ -1,25 +1,27 @@
-"""The log on a message broker: a topic per pchannel, and no fencing but that of the log's own records.
+"""The message queue WAL: one topic per pchannel, fenced only by the log's own messages.
 
-Theory. Everybody sees a topic's messages in one order, and `acceptance` says which of them count. So a new owner
-appends an OPEN with its term and reads up to it: what counted before is the log it goes on from, and what the old owner
-appends later counts for nobody. There is no clock, no lease, and nothing is asked of the broker but order and
-durability; what it offers by way of fencing goes by the order of calls and would throw out a newer term for a slow
-older one.
+All clients see a topic's messages in the same order, and `fencing` defines which of them are accepted. A new owner
+appends an OPEN with its term and reads up to it. The messages accepted before it are the log that it continues, and
+whatever the old owner appends later is ignored by all readers. This needs no clock or lease, only order and durability
+from the broker. Broker-side producer fencing is not used: it goes by call order, so a slow older term could evict a
+newer one.
 
-Opening term t, in order
-1. Append OPEN(t) with a token of its own.
-2. Read from the topic's beginning up to it. The term is open if it is current there and was opened by this token; else
-   FencedError: it, or a higher one, was opened before.
-3. The entries found must lead from `replay_from` on, else the log and the meta store are not of one time.
-4. `confirm`: in the meta store the term is still t. Only now may anything be appended.
+Opening term t:
 
-Truncation goes by entries, never by single messages: the first message that a topic keeps is one that counted, and
-holds a record below all that is needed, so that whoever begins there knows the term, and that nothing is missing.
+1. Append OPEN(t) with a unique token.
+2. Read from the topic's start up to that message. The term is open if it is then current and was opened by this token.
+   Otherwise it or a higher term was opened before: FencedError.
+3. Check that the entries cover everything from `replay_from` on. Otherwise the log and the meta store are out of sync.
+4. `confirm` that the meta store's term is still t. Only then may anything be appended.
 
-Races met here
-1. An old owner truncates while a new one reads what is below `replay_from`: the new one begins again.
-2. A slow opener of a term that was superseded, and whose log may be truncated by then: `confirm` refuses it.
-3. An answer is lost, or comes for a copy of the message: see `broker_writer`.
+Truncation cuts at entry boundaries. The first retained message is an accepted one and holds a record before all that
+are needed, so a reader that starts there knows the term and that nothing is missing.
+
+Races that are handled:
+
+1. An old owner truncates while a new one reads records before `replay_from`. The new one starts over.
+2. A slow open of a superseded term finds a log that may be truncated by then. `confirm` rejects it.
+3. An acknowledgement is lost, or refers to a duplicate of the message. See `writer`.
 """
 
 from __future__ import annotations
@@ -42,35 +44,35 @@ from elanus.wal.mq.reader import Counting, Entry, append_note, entries_through, 
 from elanus.wal.mq.writer import BrokerWriter, Ownership
 
 KEPT_BYTES_MAX: Final = 256 * MIB
-"""Of what an open has read, so much is kept for the replay that follows."""
+"""Limit on the entries that an open caches for the replay that follows."""
 LANDMARKS_MAX: Final = 8192
 _NO_REPLAY: Final = Position((1 << 63) - 1, 0)
-"""Above every record, so that none is kept for later."""
+"""A position after every record, so that none is cached for replay."""
 BEGINNINGS_MAX: Final = 8
-"""So often an opener begins again because the log was truncated under it."""
+"""Number of times that an open starts over because of concurrent truncation."""
 
 
 class Landmarks:
-    """Where some entries begin, in order; every second one is forgotten when there are many."""
+    """A sparse index from WAL positions to topic offsets. It drops every second entry when it grows too large."""
 
     def __init__(self) -> None:
         self._positions: list[Position] = []
         self._offsets: list[Offset] = []
 
     def add(self, position: Position, offset: Offset) -> None:
-        """An entry that counts, above all others."""
+        """Add an accepted entry, which must follow all others."""
         self._positions.append(position)
         self._offsets.append(offset)
         if len(self._positions) > LANDMARKS_MAX:
             del self._positions[1::2], self._offsets[1::2]
 
     def at_or_below(self, position: Position) -> Offset | None:
-        """The last known entry that begins there."""
+        """Return the offset of the last indexed entry that starts at or before `position`."""
         place = bisect_right(self._positions, position)
         return self._offsets[place - 1] if place else None
 
     def cut(self, before: Position) -> Offset | None:
-        """Forget what is below the last known entry that begins below `before`; where that one stands."""
+        """Return the offset of the last indexed entry that starts before `before`, and drop all earlier entries."""
         place = bisect_left(self._positions, before) - 1
         if place <= 0:
             return None
@@ -80,28 +82,28 @@ class Landmarks:
 
 @dataclass
 class _Opened:
-    """What an open knows of one pchannel's log."""
+    """What an open has learned about one pchannel's log."""
 
     topic: Topic
     beginning: Beginning
     landmarks: Landmarks = field(default_factory=Landmarks)
     kept: list[Entry] = field(default_factory=list)
-    """The first entries that hold records above `replay_from`, without a gap."""
+    """The first consecutive entries with records after `replay_from`, cached for the replay."""
     replay_from: Position = ORIGIN
     first: Position | None = None
     last: Entry | None = None
     last_of_term: Entry | None = None
-    """Of the term of `replay_from`."""
+    """The last entry in the term of `replay_from`."""
     knows_term: bool = False
-    """That term was opened here, be it without a record."""
+    """Whether that term was opened in this log, even if it has no record."""
     messages: int = 0
     bytes_read: int = 0
     _kept_bytes: int = 0
 
     def saw(self, entry: Entry) -> None:
-        """An entry that counts. CorruptedError when it is out of order."""
+        """Record an accepted entry. Raises CorruptedError if it is out of order."""
         if self.last is not None and entry.first <= self.last.first:
-            raise CorruptedError(f"{self.topic.name}: {entry.first} stands behind {self.last.first}")
+            raise CorruptedError(f"{self.topic.name}: entries out of order: {entry.first} follows {self.last.first}")
         self.first = self.first or entry.first
         self.last = entry
         if entry.first.term == self.replay_from.term:
@@ -115,7 +117,7 @@ class _Opened:
 
 
 class BrokerLog:
-    """`log.SharedLog` on the topics of a broker."""
+    """A `SharedLog` on the topics of a message broker."""
 
     def __init__(self, runtime: Runtime, broker: Broker) -> None:
         self._runtime = runtime
@@ -131,7 +133,7 @@ class BrokerLog:
         try:
             opened, standing = await self._read_up_to(own, topic, replay_from)
             if (standing.term, standing.opener) != (term, token):
-                raise FencedError(f"{pchannel}: term {standing.term} was opened, so term {term} may not")
+                raise FencedError(f"{pchannel}: cannot open term {term}: term {standing.term} was opened already")
             last_of_term, opened.last_of_term = opened.last_of_term, None
             _check_whole(opened, await self._last_record(pchannel, topic, last_of_term))
             last, opened.last = opened.last, None
@@ -150,14 +152,17 @@ class BrokerLog:
         return writer
 
     async def _read_up_to(self, own: Offset, topic: Topic, replay_from: Position) -> tuple[_Opened, Standing]:
-        """What counts up to the own OPEN, and the standing with it. CorruptedError."""
+        """Read the topic up to our own message.
+
+        Return what was accepted and the rule's state. Raises CorruptedError.
+        """
         for _ in range(BEGINNINGS_MAX):
             opened = _Opened(topic, await topic.beginning(), replay_from=replay_from)
             try:
                 return opened, await self._count(own, opened)
             except TruncatedError:
                 continue
-        raise StorageError(f"{topic.name}: is truncated again and again while it is read")
+        raise StorageError(f"{topic.name}: was truncated repeatedly while it was being read")
 
     async def _count(self, own: Offset, opened: _Opened) -> Standing:
         topic, beginning = opened.topic, opened.beginning
@@ -176,7 +181,6 @@ class BrokerLog:
         return None if entry is None else (await records_of(self._runtime, pchannel, topic, entry))[-1][0]
 
     async def extent(self, pchannel: str) -> Extent:
-        """See SharedLog."""
         topic = await self._broker.topic(pchannel)
         mark = await append_note(topic, Kind.MARK)
         opened, standing = await self._read_up_to(mark, topic, _NO_REPLAY)
@@ -208,7 +212,6 @@ class BrokerLog:
                         yield record
 
     def follow(self, pchannel: str, after: Position) -> BrokerFollower:
-        """See SharedLog."""
         return BrokerFollower(self._runtime, self._broker, pchannel, after)
 
     # --- truncation -------------------------------------------------------------------------------------------------
@@ -221,19 +224,23 @@ class BrokerLog:
 
     def _of(self, pchannel: str) -> tuple[BrokerWriter, _Opened]:
         if pchannel not in self._writers:
-            raise StorageError(f"{pchannel}: a log is read and truncated after it was opened")
+            raise StorageError(f"{pchannel}: the log must be opened before it is read or truncated")
         return self._writers[pchannel], self._opened[pchannel]
 
 
 def _check_whole(opened: _Opened, last: Position | None) -> None:
-    """CorruptedError unless the log holds all from `replay_from` on; `last` is its last record of that term. What other
-    terms left says nothing: openers that were refused here leave an OPEN, too."""
+    """Raise CorruptedError unless the log has everything from `replay_from` on. `last` is that term's last record.
+
+    Messages of other terms prove nothing, because rejected opens also leave an OPEN.
+    """
     name, first, replay_from = opened.topic.name, opened.first, opened.replay_from
     if opened.beginning.cut and (first is None or first > replay_from):
         kept = "nothing is" if first is None else f"only records from {first} on are"
-        raise CorruptedError(f"{name}: {kept} kept, {replay_from} is needed: it forgets, or the meta store is older")
+        raise CorruptedError(
+            f"{name}: {kept} kept, but {replay_from} is needed: the topic lost messages, or the meta store is older"
+        )
     next_one = Position(replay_from.term, 0 if last is None else last.sequence + 1)
     if not opened.knows_term or replay_from > next_one:
         raise CorruptedError(
-            f"{name}: lacks {replay_from}, from which it must be replayed: it is another log, or older"
+            f"{name}: lacks {replay_from}, from which it must be replayed: it is the wrong log, or an older copy"
         )

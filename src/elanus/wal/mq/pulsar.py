@@ -1,14 +1,15 @@
-"""The log's topics on Apache Pulsar, by pulsar-client: `topic.Broker` for `wal.broker`.
+"""The Apache Pulsar adapter of the message queue WAL, built on pulsar-client.
 
-What the library does otherwise than `topic` promises, and is made good here:
-- It goes on with later messages after one has failed: a failure ends the producer, and the next append makes another.
-- Its reader silently passes over what was deleted: wherever messages do not follow each other directly, the topic is
-  asked what it still has.
-- What is created while the topic moves to another broker may hang: it is tried again.
-- Its asyncio form ends the whole process when an answer comes after the loop has closed, and loses a message when a
-  read is cancelled. So the other form is taken: appends are answered by callbacks, and readers, which fetch ahead on
-  threads of their own, are asked without waiting.
-- A process that ends with an open client aborts: the client is shut down with its broker, at the latest at exit.
+It works around these differences between the library and the interface in `client`:
+
+- A producer continues with later messages after one has failed. So a failure closes the producer, and the next append
+  creates a new one.
+- A reader silently skips deleted messages. So at every gap in the offsets, we check what the topic still retains.
+- Creating a producer or reader may hang while the topic moves to another broker, so it is retried.
+- The asyncio API aborts the process if a reply arrives after the loop has closed, and loses a message when a read is
+  cancelled. So we use the synchronous API: appends complete by callback, and readers, which prefetch on their own
+  threads, are polled without blocking.
+- A process that exits with an open client aborts. So the client is shut down with its broker, at the latest at exit.
 """
 
 from __future__ import annotations
@@ -34,13 +35,13 @@ from elanus.wal.mq.pulsar_settings import PulsarLocation
 T = TypeVar("T")
 
 MESSAGE_BYTES_MAX: Final = 1 * MIB
-"""Below Pulsar's own limit, which is 5 MiB unless it was changed."""
+"""Below Pulsar's own limit, which is 5 MiB by default."""
 MESSAGES_READ_MAX: Final = 64
-"""At once; as many are fetched ahead."""
+"""Messages per read, and size of the prefetch queue."""
 APPEND_WITHIN_S: Final = 60
-"""A message whose fate is unknown after this ends its writer."""
+"""Send timeout. A message that is unacknowledged after it ends its writer."""
 CREATE_WITHIN_S: Final = 30.0
-"""For a producer or a reader."""
+"""Retry deadline for creating a producer or a reader."""
 POLL_S: Final = 0.001
 POLL_MAX_S: Final = 0.02
 _CREATE_ONCE_S: Final = 3
@@ -49,10 +50,10 @@ _BACKOFF_MAX_S: Final = 1.0
 
 
 class PulsarBroker:
-    """`topic.Broker` on the topics of a namespace."""
+    """A `Broker` for the topics of a Pulsar namespace."""
 
     def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
-        """MissingLibraryError; StoreRefusesError: a file of the location is not there, or not right."""
+        """Create the client. Raises MissingLibraryError, or StoreRefusesError if a TLS file is missing or invalid."""
         self._runtime = runtime
         self._location = location
         self._admin = PulsarAdmin(runtime, location)
@@ -61,7 +62,6 @@ class PulsarBroker:
         weakref.finalize(self, self._client.shutdown)
 
     async def topic(self, pchannel: str) -> PulsarTopic:
-        """See Broker."""
         if pchannel not in self._topics:
             path = self._location.topic(pchannel)
             await self._admin.make_topic(path)
@@ -70,7 +70,7 @@ class PulsarBroker:
 
 
 class PulsarTopic:
-    """`topic.Topic` on a topic without partitions."""
+    """A `Topic` backed by a non-partitioned Pulsar topic."""
 
     message_bytes_max = MESSAGE_BYTES_MAX
 
@@ -86,7 +86,6 @@ class PulsarTopic:
         """Messages that wait for a producer."""
 
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
-        """See Topic."""
         answer: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
         self._unsent.append((message, answer))
         if self._producer is not None:
@@ -97,19 +96,16 @@ class PulsarTopic:
         return answer
 
     async def beginning(self) -> Beginning:
-        """See Topic."""
         return await self._admin.beginning(self._path)
 
     def read(self, start: Offset) -> PulsarReader:
-        """See Topic."""
         return PulsarReader(self._runtime, self._client, self, start)
 
     async def truncate(self, before: Offset) -> None:
-        """See Topic."""
         await self._admin.truncate(self._path, before)
 
     async def check_kept(self, start: Offset) -> None:
-        """TruncatedError if messages from `start` on may have been deleted."""
+        """Raise TruncatedError if messages from `start` on may have been deleted."""
         first = await self._admin.first_kept(self._path)
         if start < first:
             raise TruncatedError(f"{self.name}: messages from {start} to {first} were deleted")
@@ -134,7 +130,7 @@ class PulsarTopic:
     def _send(self, producer: Any, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
         loop = answer.get_loop()
 
-        def answered(result: Any, found: Any) -> None:  # on a thread of the library, where an error ends the process
+        def answered(result: Any, found: Any) -> None:  # on a library thread: an exception would abort
             with suppress(RuntimeError):  # the loop has closed
                 loop.call_soon_threadsafe(self._answered, producer, answer, result, found)
 
@@ -149,7 +145,7 @@ class PulsarTopic:
 
 
 class PulsarReader:
-    """`topic.TopicReader`."""
+    """A `TopicReader` backed by a Pulsar reader."""
 
     def __init__(self, runtime: Runtime, client: _Client, topic: PulsarTopic, start: Offset) -> None:
         self._runtime = runtime
@@ -158,17 +154,16 @@ class PulsarReader:
         self._reader: Any = None
         self._closed = False
         self._next = start
-        """There is no message between the last one read and this."""
+        """The expected next offset: no message lies between the last one read and this."""
         self._beyond: tuple[Offset, bytes] | None = None
-        """The next message, if it does not stand there: some may be missing."""
+        """The next message, if it came after a gap in which messages may be missing."""
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
-        """See TopicReader."""
         if self._reader is None:
             await self._client.reader(self._topic.name, self._next, self._keep)
         pause_s = 0.0
         while True:
-            # Gives way also when messages are there: a replay must not hold the loop.
+            # Yield even if messages are available: a replay must not block the event loop.
             await self._runtime.clock.sleep(pause_s)
             if self._beyond is not None:
                 await self._topic.check_kept(self._next)
@@ -179,20 +174,19 @@ class PulsarReader:
             pause_s = min(max(POLL_S, 2 * pause_s), POLL_MAX_S)
 
     async def close(self) -> None:
-        """See TopicReader."""
         self._closed = True
         reader, self._reader = self._reader, None
         if reader is not None:
             await self._client.end(reader, self._topic.name)
 
     def _keep(self, reader: Any) -> None:
-        """On a thread, as whoever waits for the reader may be gone."""
+        """Store the new reader. Runs on the creating thread, because the waiting task may have been cancelled."""
         self._reader = reader
         if self._closed:
             reader.close()
 
     def _take(self) -> list[tuple[Offset, bytes]]:
-        """What has come, up to a place where messages may be missing. StorageError."""
+        """Return the prefetched messages up to the next gap in the offsets. Raises StorageError."""
         found: list[tuple[Offset, bytes]] = []
         while len(found) < MESSAGES_READ_MAX:
             one, self._beyond = self._beyond or self._poll(), None
@@ -201,7 +195,7 @@ class PulsarReader:
             if one[0] > self._next:
                 self._beyond = one
                 break
-            if one[0] == self._next:  # else sent again after a reconnect
+            if one[0] == self._next:  # otherwise a redelivery after a reconnect
                 found.append(one)
                 self._next = Offset(one[0].run, one[0].number + 1)
         return found
@@ -212,7 +206,7 @@ class PulsarReader:
 
 
 class _Client:
-    """pulsar-client, with errors of ours."""
+    """A wrapper of pulsar-client that raises Elanus errors."""
 
     def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
         try:
@@ -231,25 +225,25 @@ class _Client:
             tls_validate_hostname=location.check_host,
             tls_certificate_file_path=location.certificate or None,
             tls_private_key_file_path=location.private_key or None,
-            # It would write to standard output. What went wrong is told by its errors.
+            # The default logger writes to standard output. Failures are reported as errors anyway.
             logger=pulsar.FileLogger(pulsar.LoggerLevel.Error, os.devnull),
         )
         self.shutdown: Callable[[], None] = self._client.shutdown
 
     async def producer(self, topic: str) -> Any:
-        """StorageError."""
+        """Create a producer. Raises StorageError."""
         return await self._create(
             topic,
             lambda: self._client.create_producer(
                 topic,
                 send_timeout_millis=APPEND_WITHIN_S * 1000,
-                max_pending_messages=0,  # bounded by who appends
+                max_pending_messages=0,  # the WAL writer bounds them
                 max_pending_messages_across_partitions=0,
             ),
         )
 
     async def reader(self, topic: str, start: Offset, keep: Callable[[Any], None]) -> None:
-        """Give `keep` a reader whose first message stands at `start`, or is the next one after it. StorageError."""
+        """Pass `keep` a reader that starts at the first message at or after `start`. Raises StorageError."""
         found = self._pulsar.MessageId(-1, *start, -1)
         await self._create(
             topic,
@@ -261,7 +255,7 @@ class _Client:
         )
 
     def poll(self, reader: Any) -> Any:
-        """The next message, if it is there. StorageError."""
+        """Return the next message if one is available. Raises StorageError."""
         try:
             return reader.read_next(0)
         except self._pulsar.Timeout:
@@ -270,23 +264,23 @@ class _Client:
             raise StorageError(f"{reader.topic()}: {error}") from None
 
     async def run(self, function: Callable[[], T], topic: str) -> T:
-        """Call what blocks. StorageError."""
+        """Run a blocking library call on an I/O thread. Raises StorageError."""
         try:
             return await self._runtime.compute.run_io(function)
         except self._pulsar.PulsarException as error:
             raise StorageError(f"{topic}: {error}") from None
 
     async def end(self, connected: Any, topic: str) -> None:
-        """Close a producer or a reader that nobody needs any more; the broker ends what cannot be closed."""
+        """Close an unused producer or reader. If that fails, the broker cleans it up."""
         with if_possible():
             await self.run(connected.close, topic)
 
     def error(self, result: Any, topic: str) -> ElanusError | None:
-        """What became of an append."""
+        """Return the error for a send result, or None on success."""
         if result == self._pulsar.Result.Ok:
             return None
         if result == self._pulsar.Result.MessageTooBig:
-            return StorageError(f"{topic}: takes no messages of {MESSAGE_BYTES_MAX} bytes: raise maxMessageSize")
+            return StorageError(f"{topic}: rejects messages of {MESSAGE_BYTES_MAX} bytes: raise maxMessageSize")
         return OutcomeUnknownError(f"{topic}: {result.name}")
 
     async def _create(self, topic: str, create: Callable[[], T]) -> T:
@@ -312,7 +306,7 @@ def _authentication(pulsar: Any, runtime: Runtime, location: PulsarLocation) -> 
 
 
 def _offset(found: Any) -> Offset | None:
-    """Where a message stands; None for one that the broker took for a copy."""
+    """Return the offset of a message id, or None if the broker dropped the message as a duplicate."""
     return None if found.entry_id() < 0 else Offset(found.ledger_id(), found.entry_id())
 
 

@@ -1,7 +1,8 @@
-"""What Pulsar's admin interface is asked: for topics that keep their messages, and to let some of them go.
+"""Calls to Pulsar's admin REST API: create topics that retain their messages, and truncate them.
 
-A topic keeps what its subscriptions have not consumed. So each has one that nobody consumes from, `SUBSCRIPTION`, made
-before the first message; to truncate is to move its cursor. What else makes a topic forget is refused (`forgets`).
+A topic retains the messages that its subscriptions have not consumed. So each topic gets a subscription without
+consumers, `SUBSCRIPTION`, before its first message, and truncation moves that cursor. Policies that would delete
+messages anyway are rejected (`forgets`).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from elanus.wal.mq.pulsar_settings import PulsarLocation, forgets
 
 SUBSCRIPTION: Final = "replay"
 CALL_WITHIN_S: Final = 30.0
-"""Calls are repeated so long while the topic moves from broker to broker, or one starts again."""
+"""Retry deadline, which covers a topic's move between brokers or a broker restart."""
 _REQUEST_S: Final = 15.0
 _BACKOFF_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
@@ -40,25 +41,23 @@ class _Reply(NamedTuple):
 
 
 class PulsarAdmin:
-    """The admin interface; topics go by their paths `TENANT/NAMESPACE/TOPIC`."""
+    """A client of the admin API. Topics are identified by their path, `TENANT/NAMESPACE/TOPIC`."""
 
     def __init__(self, runtime: Runtime, location: PulsarLocation) -> None:
-        """StoreRefusesError when a file of the location is not there, or not right."""
+        """Create the client. Raises StoreRefusesError if a TLS file is missing or invalid."""
         self._runtime = runtime
         self._location = location
         self._opener = build_opener(ProxyHandler({}), _SameRequest(), HTTPSHandler(context=_trust(location)))
 
     async def make_topic(self, topic: str) -> None:
-        """Make the topic if need be, and see that it keeps its messages. UnsafeTopicError, StorageError."""
+        """Create the topic if needed and check its retention policies. Raises UnsafeTopicError or StorageError."""
         stats = await self._stats(topic)
         if stats is None:
             await self._call("PUT", f"persistent/{topic}", but=(409,))
             stats = await self._stats(topic) or {}
         if SUBSCRIPTION not in stats.get("cursors", {}):
             if not str(stats.get("lastConfirmedEntry", ":-1")).endswith(":-1"):
-                _refuse(
-                    topic, f"has messages and no subscription {SUBSCRIPTION}, which keeps them: take another prefix"
-                )
+                _refuse(topic, f"has messages and no subscription {SUBSCRIPTION} to retain them: use another prefix")
             await self._call("PUT", f"persistent/{topic}/subscription/{SUBSCRIPTION}", _EARLIEST, but=(409,))
         paths = [f"persistent/{topic}/{policy}?applied=true" for policy in _TOPIC_POLICIES]
         replies = await asyncio.gather(*(self._call("GET", path) for path in paths))
@@ -67,22 +66,22 @@ class PulsarAdmin:
         _refuse(topic, forgets(policies))
 
     async def _expiration_minutes(self) -> int:
-        """After how long a subscription without consumers is deleted; 0 for never."""
+        """Return the time after which a subscription without consumers is deleted; 0 for never."""
         found = await self._call("GET", f"namespaces/{self._location.namespace}/subscriptionExpirationTime")
         if found.body is not None:
             return int(found.body)
-        # The brokers' own counts, which not everybody may see.
+        # The brokers' default applies, which our user may not be allowed to read.
         brokers = await self._call("GET", "brokers/configuration/runtime", but=(401, 403))
         return int(brokers.body.get("subscriptionExpirationTimeMinutes", 0)) if brokers.status == 200 else 0
 
     async def beginning(self, topic: str) -> Beginning:
-        """See `topic.Topic`. At the offset there may be no message, but the end of a ledger."""
+        """Return the topic's start. The offset may be the end of a ledger and not a message."""
         offset = await self.first_kept(topic)
         properties = await self._call("GET", f"persistent/{topic}/subscription/{SUBSCRIPTION}/properties")
         return Beginning(offset, cut=offset.number > 0 or bool(properties.body))
 
     async def first_kept(self, topic: str) -> Offset:
-        """From here on no message was deleted."""
+        """Return the offset from which no message has been deleted."""
         stats = await self._stats(topic) or {}
         cursor = stats.get("cursors", {}).get(SUBSCRIPTION)
         if cursor is None:
@@ -91,11 +90,11 @@ class PulsarAdmin:
         return Offset(int(run), int(number) + 1)
 
     async def truncate(self, topic: str, before: Offset) -> None:
-        """Let go what is below. Pulsar deletes whole ledgers, in its own time."""
+        """Release the messages before `before`. Pulsar deletes whole ledgers, asynchronously."""
         if before <= await self.first_kept(topic):
             return
         cursor = f"persistent/{topic}/subscription/{SUBSCRIPTION}"
-        # First, as a cursor alone may come to look like that of a new topic.
+        # Set the flag first: a moved cursor alone can look like that of a new topic.
         await self._call("PUT", f"{cursor}/properties", _CUT)
         await self._call("POST", f"{cursor}/resetcursor", {"ledgerId": before.run, "entryId": before.number})
 
@@ -104,8 +103,10 @@ class PulsarAdmin:
         return None if reply.status == 404 else reply.body
 
     async def _call(self, method: str, path: str, body: object = None, *, but: tuple[int, ...] = ()) -> _Reply:
-        """The answer to a request that succeeded, or has one of the statuses `but`. All that is asked here may be asked
-        twice. StoreRefusesError, StorageError."""
+        """Make an idempotent request with retries, and return a reply that succeeded or has a status in `but`.
+
+        Raises StoreRefusesError for a 3xx or 4xx status, and StorageError at the retry deadline.
+        """
         url = f"{self._location.admin_url}/admin/v2/{quote(path, safe='/?=')}"
         deadline_s = self._runtime.clock.monotonic_s() + CALL_WITHIN_S
         backoff = Backoff(self._runtime.random, _BACKOFF_S, _BACKOFF_MAX_S)
@@ -120,7 +121,7 @@ class PulsarAdmin:
             await self._runtime.clock.sleep(backoff.next_s())
 
     def _ask(self, method: str, url: str, body: object) -> _Reply:
-        """Status 0: there was no answer."""
+        """Send one request. Status 0 means that there was no response."""
         headers = {"Content-Type": "application/json", **self._identity()}
         request = Request(url, None if body is None else msgspec.json.encode(body), headers, method=method)
         try:
@@ -129,7 +130,7 @@ class PulsarAdmin:
         except HTTPError as error:
             with error:
                 return _Reply(error.code, _decoded(error.read()) or error.reason)
-        except OSError as error:  # urllib's own errors are among these
+        except OSError as error:  # includes urllib's own errors
             if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
                 raise StoreRefusesError(f"{url}: {error}") from None
             return _Reply(0, str(error))
@@ -145,7 +146,7 @@ class PulsarAdmin:
 
 
 class _SameRequest(HTTPRedirectHandler):
-    """A broker that does not serve the topic names the one that does, which is asked the same."""
+    """Follows a redirect to the broker that owns the topic, keeping the method, body and headers."""
 
     def redirect_request(
         self, req: Request, fp: object, code: int, msg: str, headers: object, newurl: str
@@ -154,8 +155,10 @@ class _SameRequest(HTTPRedirectHandler):
 
 
 def read_token(runtime: Runtime, location: PulsarLocation) -> str:
-    """The token as it is now; empty if there is none, or no file of it. Blocks, and raises nothing: pulsar-client asks
-    on threads where an error would end the process."""
+    """Return the current auth token, or "" if there is none or its file is unreadable. Blocking.
+
+    Never raises, because pulsar-client calls it on threads where an exception would abort the process.
+    """
     if not location.token_file:
         return location.token
     try:
@@ -182,7 +185,7 @@ def _trust(location: PulsarLocation) -> ssl.SSLContext:
 
 
 def _decoded(text: bytes) -> Any:
-    """What an answer says, if it is JSON; a page for people is not."""
+    """Decode a JSON response body. Return None for anything else, such as an HTML error page."""
     try:
         return msgspec.json.decode(text) if text else None
     except msgspec.DecodeError:

@@ -1,4 +1,4 @@
-"""Where a Pulsar is and who we are there, by the names of Pulsar's own `client.conf`; and what makes topics forget."""
+"""Pulsar connection settings, named as in Pulsar's `client.conf`, and the check of retention policies."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ CLIENT_PROPERTIES: Final = (
     "tlsEnableHostnameVerification",
 )
 PULSAR_SCHEMES: Final = {"pulsar": ("http", 8080), "pulsar+ssl": ("https", 8443)}
-"""Of a URL, and where the admin interface of the same host is by default."""
+"""For each URL scheme, the default scheme and port of the admin API on the same host."""
 _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,200}")
 
 
 class PulsarLocation(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the topics are, and how they are reached. Files are PEM, by their paths."""
+    """The address of the WAL's Pulsar topics, and the credentials. TLS files are paths of PEM files."""
 
     service_url: str
     """pulsar://HOST:PORT[,HOST:PORT…], or pulsar+ssl://."""
@@ -34,7 +34,7 @@ class PulsarLocation(msgspec.Struct, frozen=True, kw_only=True):
     """TENANT/NAMESPACE"""
     prefix: str
     authority: str = ""
-    """Whoever signed the servers' certificates; empty: whom the system trusts."""
+    """CA certificate that signed the servers' certificates; empty for the system trust store."""
     check_host: bool = True
     certificate: str = ""
     private_key: str = ""
@@ -45,12 +45,12 @@ class PulsarLocation(msgspec.Struct, frozen=True, kw_only=True):
     password: str = ""
 
     def topic(self, pchannel: str) -> str:
-        """Path of a pchannel's topic."""
+        """Return the path of a pchannel's topic."""
         return f"{self.namespace}/{self.prefix}-{pchannel}"
 
 
 def client_properties(environment: Mapping[str, str], file: str) -> dict[str, str]:
-    """What the text of a `client.conf` says, and before it the environment: PULSAR_AUTH_PARAMS is authParams."""
+    """Parse a `client.conf`, overridden by the environment; PULSAR_AUTH_PARAMS sets authParams."""
     lines = (line.partition("=") for line in file.splitlines() if not line.lstrip().startswith(("#", "!")))
     found = {name.strip(): value.strip() for name, _, value in lines}
     for name in CLIENT_PROPERTIES:
@@ -60,10 +60,10 @@ def client_properties(environment: Mapping[str, str], file: str) -> dict[str, st
 
 
 def pulsar_location(url: SplitResult, properties: Mapping[str, str]) -> PulsarLocation:
-    """What is behind `pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX`. ValueError, for the operator."""
+    """Parse `pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX`. Raises ValueError with a message for the operator."""
     path = url.path.strip("/").split("/")
     if not url.netloc or "@" in url.netloc or len(path) != 3 or not all(map(_NAME.fullmatch, path)):
-        form = f"{url.scheme}://HOST:PORT/TENANT/NAMESPACE/PREFIX, the names of letters, digits, '.', '_' and '-'"
+        form = f"{url.scheme}://HOST:PORT/TENANT/NAMESPACE/PREFIX, with names made of letters, digits, '.', '_' and '-'"
         raise ValueError(f"{url.geturl().rpartition('@')[2]}: {form}; credentials come from PULSAR_AUTH_PARAMS")
     scheme, port = PULSAR_SCHEMES[url.scheme]
     host = url.netloc.split(",")[0].rpartition(":")[0] or url.netloc
@@ -83,7 +83,7 @@ def pulsar_location(url: SplitResult, properties: Mapping[str, str]) -> PulsarLo
 
 
 def _identity(plugin: str, parameters: str) -> dict[str, str]:
-    """Who we are, as fields of a location. ValueError."""
+    """Return the credential fields of a location. Raises ValueError if they are unsupported or malformed."""
     if not parameters:
         return {}
     kind = plugin.rpartition(".")[2].removeprefix("Authentication").lower()
@@ -101,12 +101,12 @@ def _identity(plugin: str, parameters: str) -> dict[str, str]:
         except (msgspec.DecodeError, KeyError):
             raise ValueError('authParams for basic is {"userId": "…", "password": "…"}') from None
     raise ValueError(
-        f"authPlugin={plugin} is not served: take AuthenticationToken, AuthenticationTls or AuthenticationBasic"
+        f"authPlugin={plugin} is not served: use AuthenticationToken, AuthenticationTls or AuthenticationBasic"
     )
 
 
 def forgets(policies: Mapping[str, Any]) -> str:
-    """Why topics with these policies may lose messages still needed, and what to set; empty if they may not."""
+    """Return why topics with these policies may lose needed messages and what to set, or "" if they are safe."""
     if policies.get("messageTTL"):
         return f"messages expire after {policies['messageTTL']} seconds: set messageTTL to 0"
     if policies.get("subscriptionExpirationTime"):

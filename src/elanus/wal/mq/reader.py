@@ -1,4 +1,4 @@
-"""From the messages of a topic to the entries that count: what every reader of a log on a broker does."""
+"""Reassembles a topic's messages into accepted entries. Shared by all readers of the message queue WAL."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from elanus.wal.mq.format import decode_entry, decode_message, encode_note
 
 MARKS_MAX: Final = 8
 INLINE_BYTES_MAX: Final = 64 * KIB
-"""Up to this size checksums are cheaper than a change of thread."""
+"""Up to this size, computing checksums is cheaper than switching threads."""
 
 
 async def append_note(topic: Topic, kind: Kind, term: int = 0, token: int = 0) -> Offset:
-    """Append an OPEN or a MARK; where it stands, or a place behind it if the broker does not tell. StorageError."""
+    """Append an OPEN or MARK. Return its offset, or a later one if the broker reports none. Raises StorageError."""
     for _ in range(MARKS_MAX):
         try:
             told = await topic.append(encode_note(kind, term, token))
@@ -29,25 +29,25 @@ async def append_note(topic: Topic, kind: Kind, term: int = 0, token: int = 0) -
         if told is not None:
             return told
         kind, term, token = Kind.MARK, 0, 0
-    raise StorageError(f"{topic.name}: the broker does not say where messages stand")
+    raise StorageError(f"{topic.name}: the broker does not report message offsets")
 
 
 class Entry(NamedTuple):
-    """Consecutive batches of one term that count."""
+    """Accepted consecutive batches of one term."""
 
     first: Position
     offset: Offset
-    """Of its first message."""
+    """Offset of the entry's first message."""
     bodies: tuple[memoryview, ...]
 
     @property
     def size(self) -> int:
-        """Bytes."""
+        """Size in bytes."""
         return sum(map(len, self.bodies))
 
 
 class Counting:
-    """Puts messages through the rule, one after another, and joins those that count into entries."""
+    """Applies the acceptance rule to messages in order, and joins the accepted ones into entries."""
 
     def __init__(self, name: str, standing: Standing) -> None:
         self.standing = standing
@@ -56,7 +56,7 @@ class Counting:
         self._offset = Offset(0, 0)
 
     def take(self, offset: Offset, data: bytes) -> Entry | None:
-        """The entry that this message completes. CorruptedError."""
+        """Process a message and return the entry that it completes, if any. Raises CorruptedError."""
         claim, first_sequence, part, part_count, body = decode_message(data, self._name)
         moved = accept(self.standing, claim)
         if moved is None:
@@ -64,7 +64,7 @@ class Counting:
         self.standing = moved
         if part == 0:
             self._bodies, self._offset = [], offset
-        if claim.kind != Kind.DATA or part != len(self._bodies):  # the latter where reading began within an entry
+        if claim.kind != Kind.DATA or part != len(self._bodies):  # or reading started inside an entry
             return None
         self._bodies.append(body)
         if len(self._bodies) < part_count:
@@ -73,7 +73,7 @@ class Counting:
 
 
 async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGenerator[tuple[Offset, bytes], None]:
-    """The messages from `start` to `last`, both inclusive; `last` exists. TruncatedError, StorageError."""
+    """Yield the messages from `start` to the existing `last`, inclusive. Raises TruncatedError or StorageError."""
     reader = topic.read(start)
     try:
         while True:
@@ -87,7 +87,7 @@ async def messages_through(topic: Topic, start: Offset, last: Offset) -> AsyncGe
 
 
 async def entries_through(topic: Topic, standing: Standing, start: Offset, last: Offset) -> AsyncGenerator[Entry, None]:
-    """The entries that are complete between two messages."""
+    """Yield the complete entries between two offsets."""
     counting = Counting(topic.name, standing)
     async with aclosing(messages_through(topic, start, last)) as messages:
         async for offset, data in messages:
@@ -97,7 +97,7 @@ async def entries_through(topic: Topic, standing: Standing, start: Offset, last:
 
 
 async def records_of(runtime: Runtime, pchannel: str, topic: Topic, entry: Entry) -> list[tuple[Position, memoryview]]:
-    """The entry's records, checked; off the loop when that takes long. CorruptedError."""
+    """Verify and return an entry's records, off the event loop if it is large. Raises CorruptedError."""
     arguments = (pchannel, entry.first[:2], entry.bodies, topic.name)
     if entry.size <= INLINE_BYTES_MAX:
         return decode_entry(*arguments)

@@ -1,9 +1,9 @@
-"""The right to append to a log on a broker.
+"""The writer of the message queue WAL.
 
-The owner runs the rule of `acceptance` over its topic as every reader does, but need not read what it knows: between
-a message and the one directly behind it nothing else can stand. After a gap the owner reads the gap, and the rule
-decides. What counts is acknowledged. If a higher term was opened first, the message is certainly not written and never
-will be. All else ends the writer with "outcome unknown" (`window`).
+The owner applies the rule in `fencing` to its topic like every reader, but need not read back its own messages if their
+offsets are consecutive. After a gap in the offsets it reads the gap, and the rule decides. An accepted message is
+acknowledged. If a higher term was opened first, the message is certainly not in the log and never will be. Any other
+case ends the writer with an unknown outcome (`append.pipelined`).
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 GAP_WITHIN_S: Final = 30.0
-"""A gap that cannot be read in this time ends the writer."""
+"""Timeout for reading a gap, after which the writer ends."""
 
 
 class Ownership:
-    """The rule as the owner of `term` runs it: `last` is the last message that went through."""
+    """The acceptance rule as the owner of `term` applies it. `last` is the last message processed."""
 
     def __init__(self, runtime: Runtime, topic: Topic, standing: Standing, last: Offset) -> None:
         self.term = standing.term
@@ -41,11 +41,14 @@ class Ownership:
         self._runtime = runtime
         self._topic = topic
         self._counted: dict[int, Offset] = {}
-        """Own messages that counted and were not asked for yet."""
+        """Offsets of our accepted messages that have not been asked for yet, by message number."""
 
     async def where_counted(self, claim: Claim, told: Offset | None) -> Offset | None:
-        """Where a message of the owner counted, which the broker says stands at `told`. None: it did not count, as far
-        as that. To be asked in the order of the numbers. StorageError, OutcomeUnknownError."""
+        """Return the offset at which our message was accepted, given the offset `told` that the broker reported.
+
+        Return None if it was not accepted up to there. Call this in message number order. Raises StorageError or
+        OutcomeUnknownError.
+        """
         if claim.number not in self._counted:
             offset = told or await append_note(self._topic, Kind.MARK)
             if offset == told and offset.follows(self.last):
@@ -70,8 +73,11 @@ class Ownership:
 
 
 class BrokerWriter:
-    """`log.LogWriter` on a topic. `found` is the last record before it, and what the open met; `stored` hears of each
-    entry that counts, and where it begins."""
+    """A `LogWriter` for a topic.
+
+    `found` is the log's last record and the report of the open. `stored` is called with the position and offset of each
+    accepted entry.
+    """
 
     def __init__(
         self,
@@ -107,7 +113,7 @@ class BrokerWriter:
 
     @property
     def last(self) -> Offset:
-        """A message at or above that of `end`."""
+        """An offset at or after that of the message containing `end`."""
         return self._ownership.last
 
     async def append(self, records: Sequence[Payload]) -> Position:
@@ -121,9 +127,11 @@ class BrokerWriter:
         self._end = Position(self.term, batch.sequence, len(batch.records) - 1)
 
     async def _store(self, batches: Sequence[LogBatch]) -> None:
-        """Send an entry and see that it counts. FencedError: it never will; else OutcomeUnknownError, StorageError.
+        """Send an entry and check that it is accepted.
 
-        Both locks are fair, and nothing is awaited between them: entries are sent, and judged, in order."""
+        Raises FencedError if it never will be, else OutcomeUnknownError or StorageError. Both locks are fair and
+        nothing is awaited between them, so entries are sent and checked in order.
+        """
         async with self._sending:
             first = Claim(Kind.DATA, self.term, self._next_number, self._ownership.standing.opener)
             messages = await self._encode(first, batches)
@@ -153,4 +161,4 @@ class BrokerWriter:
         current = self._ownership.standing.term
         if current > self.term:
             raise FencedError(f"{self._pchannel}: term {self.term} was fenced by term {current}")
-        raise OutcomeUnknownError(f"{self._topic.name}: a message was lost, or stands out of order")
+        raise OutcomeUnknownError(f"{self._topic.name}: a message was lost or arrived out of order")

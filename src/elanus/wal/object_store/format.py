@@ -1,12 +1,12 @@
-"""Bytes of the object-store log: a slot is an object, either batches of its term or a fence. Little-endian.
+"""Format of the object-store WAL. A slot is one object: either batches of its term or a fence. Little-endian.
 
     slot    magic 8s | crc u32 | version u32 | kind u32 | batch_count u32
             | term u64 | first_sequence u64 | fence_term u64 | writer 16s        64 bytes
-    data    frames of `wal.format`, one per batch, numbered first_sequence, first_sequence + 1, …
-    fence   nothing
+    data    one `wal.local.format` frame per batch, numbered first_sequence, first_sequence + 1, …
+    fence   no body
 
-The checksums are seeded with the slot's identity (pchannel, term, first sequence), as those of a file are. `writer`
-names the opener's attempt: with it no two writers ever put the same bytes, so "same bytes" means "mine".
+As in a WAL file, checksums are seeded with the slot's identity (pchannel, term, first sequence). `writer` is a unique
+token of the open, so no two writers put the same bytes, and finding the same bytes proves that our own put succeeded.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _DATA, _FENCE = 0, 1
 
 
 class Key(NamedTuple):
-    """Name of a slot in its pchannel; compares in log order. (0, 0) is the root, where every chain begins."""
+    """The key of a slot within its pchannel. Compares in log order. Every chain starts at the root, (0, 0)."""
 
     term: int
     sequence: int
@@ -45,7 +45,7 @@ ROOT: Final = Key(0, 0)
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """A slot as stored. `fence_term` 0: it holds batches."""
+    """A stored slot. It holds batches if `fence_term` is 0."""
 
     key: Key
     batch_count: int
@@ -57,18 +57,18 @@ class Slot:
 
     @property
     def is_fence(self) -> bool:
-        """Whether the chain goes on in another term."""
+        """Whether the chain continues in another term."""
         return self.fence_term != 0
 
     @property
     def next(self) -> Key:
-        """Where the chain goes on."""
+        """The key of the next slot in the chain."""
         if self.is_fence:
             return Key(self.fence_term, 0)
         return Key(self.key.term, self.key.sequence + self.batch_count)
 
     def records(self) -> list[tuple[Position, memoryview]]:
-        """All records with their positions. CorruptedError."""
+        """Verify and return all records with their positions. Raises CorruptedError."""
         found: list[tuple[Position, memoryview]] = []
         place, sequence = HEADER_BYTES, self.key.sequence
         for frame in frames(self.data, HEADER_BYTES, self.seed):
@@ -82,7 +82,7 @@ class Slot:
 
 
 def encode_data(pchannel: str, key: Key, writer: str, batches: Sequence[Sequence[Payload]]) -> list[bytes | memoryview]:
-    """The slot of these batches, in pieces, records uncopied."""
+    """Encode a data slot as a list of buffers, without copying the records."""
     seed = FileName(*key).seed(pchannel)
     parts: list[bytes | memoryview] = [_header(seed, _DATA, len(batches), (key, 0), writer)]
     place = HEADER_BYTES
@@ -94,7 +94,7 @@ def encode_data(pchannel: str, key: Key, writer: str, batches: Sequence[Sequence
 
 
 def encode_fence(pchannel: str, key: Key, writer: str, fence_term: int) -> bytes:
-    """The slot that ends a term's chain and leads to `fence_term`."""
+    """Encode the fence that ends a term's slots and links to `fence_term`."""
     return _header(FileName(*key).seed(pchannel), _FENCE, 0, (key, fence_term), writer)
 
 
@@ -105,11 +105,11 @@ def _header(seed: int, kind: int, count: int, identity: tuple[Key, int], writer:
 
 
 def decode_slot(pchannel: str, key: Key, name: str, data: bytes | memoryview) -> Slot:
-    """The slot in an object, its batches unchecked. CorruptedError; FormatError for another version."""
+    """Decode a slot without checking its batches. Raises CorruptedError, or FormatError for another version."""
     view = memoryview(data)
     seed = FileName(*key).seed(pchannel)
     if len(view) < HEADER_BYTES:
-        raise CorruptedError(f"{name}: {len(view)} bytes are no slot of a log")
+        raise CorruptedError(f"{name}: {len(view)} bytes are too short for a WAL slot")
     magic, crc, version, kind, count, term, sequence, fence_term, writer = _HEADER.unpack_from(view)
     if magic != MAGIC or crc != crc32(view[_CHECKED_FROM:HEADER_BYTES], seed):
         raise CorruptedError(f"{name}: damaged")

@@ -1,29 +1,32 @@
-"""The log on an object store: no disk, no broker, only put-if-absent.
+"""The object-store WAL, which needs only put-if-absent: no disk and no broker.
 
-Theory. Per pchannel there is a chain of slots (see `slots`, `walk`). A slot's name is taken once; who takes it decides
-what the log holds there. The owner of a term puts its batches into consecutive slots of its term, several at once, and
-acknowledges strictly in order (`window`). A new owner walks the chain, claims the first slot that is free with a fence
-that names its own term, and everything the old owner puts later lies behind that fence, where no walk comes. The two
-compete for one name; there is no clock, no lease and no lock.
+Each pchannel is a chain of slots (see `format` and `reader`). A slot's key can be written once, and the winner decides
+what the log holds there. A term's owner writes its batches to consecutive slots, several concurrently, and acknowledges
+them strictly in order (`append.pipelined`). A new owner walks the chain and claims the first free slot with a fence
+that names its own term. Whatever the old owner writes later lies past that fence, where no reader goes. The two only
+race for one key; there is no clock, lease or lock.
 
-Opening term t, in order
-1. The mark of truncation is not beyond `replay_from`, and the slot below it is there: the log and the meta store are of
-   one time. Else CorruptedError, nothing is written.
-2. Walk from there; follow each fence to the term it names; a fence of t or of a higher term: FencedError.
-3. At the first free slot put the fence. Lost: somebody was faster; walk on. After `CHASE_CLAIMS` losses a fence is also
-   put ahead of the busy owner, at a multiple of SLOT_STRIDE, which none of its slots skips.
-4. Leave the term's head: the evidence, for ever, that the term was opened.
-5. `confirm`: in the meta store the term is still t. Only now may anything be appended.
+Opening term t:
 
-Truncation stores its mark first, then deletes data slots below; never a fence (a stalled owner could take the name
-again and believe that it holds it), never the last slot with records below the mark.
+1. Check that the truncation marker is not after `replay_from` and that the slot before it exists. Otherwise the log and
+   the meta store are out of sync: raise CorruptedError without writing anything.
+2. Walk from there, following each fence to the term that it names. A fence of t or a higher term raises FencedError.
+3. Put the fence in the first free slot. If another writer wins it, keep walking. After `CHASE_CLAIMS` losses, also put
+   a fence ahead of the busy owner, at a multiple of `SLOT_STRIDE`, which its slots never skip.
+4. Write the term's head, the permanent proof that the term was opened.
+5. `confirm` that the meta store's term is still t. Only then may anything be appended.
 
-Races met here
-1. A put whose reply was lost: repeated with the same bytes, which name the writer, so "taken by the same bytes" is
-   success. Its late double is harmless: the name is taken, or was truncated and lies below every walk.
-2. A slow opener of a term that was superseded (and whose slots may be truncated by then): `confirm` refuses it.
-3. A reader at a slot that was truncated takes it for the end: it looks at the mark afterwards.
-4. An owner whose slot k is taken by a fence while k+1 is stored: k+1 is not acknowledged, as k never is.
+Truncation stores its marker first and then deletes the data slots before it. It never deletes a fence, because a
+stalled owner could then write that key and believe that it still owns the log. It also keeps the last data slot before
+the marker.
+
+Races that are handled:
+
+1. The reply to a put is lost. The put is retried with the same bytes, which identify the writer, so finding the same
+   bytes is success. A late duplicate is harmless: the key exists, or it was truncated and lies before every walk.
+2. A slow open of a superseded term finds slots that may be truncated by then. `confirm` rejects it.
+3. A reader could mistake a truncated slot for the end of the log, so it checks the marker afterwards.
+4. A fence wins an owner's slot k while its slot k+1 is stored. k+1 is not acknowledged, because k never is.
 """
 
 from __future__ import annotations
@@ -49,22 +52,22 @@ if TYPE_CHECKING:
     from elanus.wal.log import Payload
 
 PUT_WITHIN_S: Final = 60.0
-"""A slot whose fate is unknown after this ends its writer."""
+"""Retry deadline for a slot. If its outcome is still unknown then, the writer ends."""
 CLAIM_WITHIN_S: Final = 60.0
 CHASE_CLAIMS: Final = 3
 KEPT_BYTES_MAX: Final = 256 * MIB
-"""Of what an open has read, so much is kept for the replay that follows."""
+"""Limit on the slots that an open caches for the replay that follows."""
 POLL_S: Final = 0.02
 POLL_MAX_S: Final = 0.5
 _BACKOFF_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 2.0
 _INLINE_BYTES_MAX: Final = 64 * KIB
-"""Up to this size checksums are cheaper than a change of thread."""
+"""Up to this size, computing checksums is cheaper than switching threads."""
 _CALLS_AT_ONCE: Final = 32
 
 
 class ObjectWriter:
-    """`log.LogWriter` on slots."""
+    """A `LogWriter` for a chain of slots."""
 
     def __init__(self, slots: Slots, store: ObjectStore, opened: _Opened) -> None:
         self._slots = slots
@@ -100,7 +103,7 @@ class ObjectWriter:
         self.bound = Key(self.term, batch.sequence + 1)
 
     async def _put(self, batches: Sequence[LogBatch]) -> None:
-        """Store a slot, however often that takes. FencedError; DiskFullError; OutcomeUnknownError."""
+        """Store a slot with retries. Raises FencedError, DiskFullError or OutcomeUnknownError."""
         key = Key(self.term, batches[0].sequence)
         records = [batch.records for batch in batches]
         arguments = (self._slots.pchannel, key, self._opened.writer, records)
@@ -125,7 +128,7 @@ class ObjectWriter:
 
 @dataclass
 class _Opened:
-    """What an open found: the last record of the chain, and slots kept for the replay."""
+    """What an open found: the chain's last record, and the slots cached for the replay."""
 
     term: int
     writer: str
@@ -141,7 +144,7 @@ class _Opened:
         return OpenReport(files=self.slots_read, bytes_read=self.bytes_read)
 
     def saw(self, slot: Slot, replay_from: Position) -> None:
-        """A slot was walked over."""
+        """Count a slot of the walk, and cache it if the replay needs it."""
         self.slots_read += 1
         self.bytes_read += len(slot.data)
         if slot.is_fence:
@@ -152,14 +155,14 @@ class _Opened:
 
 
 class ObjectFollower:
-    """`log.Follower` on slots."""
+    """A `Follower` for a chain of slots."""
 
     def __init__(self, slots: Slots, after: Position) -> None:
         self._slots = slots
         self._position = after
         self._walk = Walk(slots, ROOT)
         self._next: Key | None = None
-        """The slot after those whose records were returned; None until it was looked for."""
+        """The slot after those already returned; None until it is first looked up."""
 
     @property
     def position(self) -> Position:
@@ -168,7 +171,7 @@ class ObjectFollower:
     async def next(self) -> list[tuple[Position, memoryview]]:
         pause_s = POLL_S
         while True:
-            # The walk may have gone beyond a slot that was never returned.
+            # The walk may have passed a slot that was never returned.
             self._walk.key = await self._first()
             slot = await self._walk.next()
             if slot is None:
@@ -197,19 +200,19 @@ class ObjectFollower:
         self._walk.stop()
 
     async def _first(self) -> Key:
-        """The slot from which to read on."""
+        """Return the next slot to read."""
         if self._next is None:
             self._next = await self._slots.beginning(self._position)
         return self._next
 
     async def _check_not_truncated(self, absent: Key) -> None:
-        """What was found absent is the end, and not a slot that was deleted."""
+        """Raise TruncatedError if the absent slot was deleted and is not the end of the log."""
         if await self._slots.truncated() > absent:
             raise TruncatedError(f"{self._slots.pchannel}: records above {self._position} were truncated")
 
 
 class ObjectLog:
-    """`log.SharedLog` on an object store whose names are taken once (see `objects.probe`)."""
+    """A `SharedLog` on an object store with put-if-absent (see `objects.conditional_put_check`)."""
 
     def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
         self._runtime = runtime
@@ -238,7 +241,10 @@ class ObjectLog:
         return writer
 
     async def _start(self, slots: Slots, replay_from: Position) -> Key:
-        """The slot below `replay_from`, or the first one of its term. CorruptedError when log and meta store differ."""
+        """Return the slot before `replay_from`, or its term's first slot.
+
+        Raises CorruptedError if the log and the meta store are out of sync.
+        """
         wanted = Key(replay_from.term, replay_from.sequence)
         mark = await slots.truncated()
         if mark > wanted:
@@ -246,7 +252,7 @@ class ObjectLog:
                 f"{slots.pchannel}: records below {mark} are gone, {replay_from} is needed: the meta store is older"
             )
         if wanted == ROOT:
-            # Listed before the root is asked for: nothing is stored before the root is.
+            # List before reading the root: no other slot is stored before the root is.
             others = await slots.all_keys()
             if others and await slots.get(ROOT) is None:
                 raise CorruptedError(f"{slots.pchannel}: {slots.name(ROOT)} is missing, and {others[0]} is not")
@@ -261,7 +267,7 @@ class ObjectLog:
         return below[-1]
 
     async def _walk_and_claim(self, slots: Slots, walk: Walk, opened: _Opened, replay_from: Position) -> None:
-        """To the end of the chain, and make it end there. FencedError, CorruptedError, StorageError."""
+        """Walk to the end of the chain and fence it. Raises FencedError, CorruptedError or StorageError."""
         try:
             last = await self._walk_to_own_fence(slots, walk, opened, replay_from)
         finally:
@@ -270,7 +276,7 @@ class ObjectLog:
             opened.end, opened.bound = (await _records_of(self._runtime, last))[-1][0], last.next
 
     async def _walk_to_own_fence(self, slots: Slots, walk: Walk, opened: _Opened, replay_from: Position) -> Slot | None:
-        """The last slot with records before it."""
+        """Walk until our own fence is in place, and return the last data slot before it."""
         last: Slot | None = None
         lost = 0
         while True:
@@ -290,11 +296,13 @@ class ObjectLog:
             if slot.fence_term == opened.term and slot.writer == opened.writer:
                 return last
             if slot.fence_term >= opened.term:
-                raise FencedError(f"{slots.pchannel}: term {slot.fence_term} was opened, so {opened.term} may not")
+                raise FencedError(
+                    f"{slots.pchannel}: cannot open term {opened.term}: term {slot.fence_term} was opened already"
+                )
             self._fences.setdefault(slots.pchannel, set()).add(slot.key)
 
     async def _claim(self, slots: Slots, key: Key, opened: _Opened) -> bool:
-        """Put the fence; whether it is there now. StorageError when the store does not say so in time."""
+        """Put our fence at `key` and return whether it won. Raises StorageError at the retry deadline."""
         fence = encode_fence(slots.pchannel, key, opened.writer, opened.term)
         deadline_s, pause_s = self._runtime.clock.monotonic_s() + CLAIM_WITHIN_S, _BACKOFF_S
         while True:
@@ -310,7 +318,6 @@ class ObjectLog:
             pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
 
     async def extent(self, pchannel: str) -> Extent:
-        """See SharedLog."""
         names = await self._store.list(paths.log_prefix(pchannel))
         mark = await self._slots(pchannel).truncated()
         return Extent(max(map(paths.parse_log_term, names), default=0), Position(*mark))
@@ -319,7 +326,7 @@ class ObjectLog:
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
         writer = self._writers.get(pchannel)
         if writer is None:
-            raise StorageError(f"{pchannel}: a log is read after it was opened")
+            raise StorageError(f"{pchannel}: the log must be opened before it is read")
         slots, end, bound = self._slots(pchannel), writer.end, writer.bound
         kept = self._opened.pop(pchannel).kept if pchannel in self._opened else {}
         walk = Walk(slots, await slots.beginning(after))
@@ -344,7 +351,7 @@ class ObjectLog:
     # --- truncation -------------------------------------------------------------------------------------------------
     async def truncate(self, pchannel: str, before: Position) -> None:
         if pchannel not in self._writers:
-            raise StorageError(f"{pchannel}: a log is truncated after it was opened")
+            raise StorageError(f"{pchannel}: the log must be opened before it is truncated")
         slots = self._slots(pchannel)
         mark, old = Key(before.term, before.sequence), await slots.truncated()
         if mark <= old:
@@ -359,7 +366,7 @@ class ObjectLog:
             await asyncio.gather(*(self._store.delete(name) for name in names[start : start + _CALLS_AT_ONCE]))
 
     async def _fences_among(self, slots: Slots, keys: Sequence[Key]) -> set[Key]:
-        """Those that are fences. The owner's own term has none below its mark."""
+        """Return the known fences, including those in `keys`. The owner's own term has none before its marker."""
         known, term = self._fences.setdefault(slots.pchannel, set()), self._writers[slots.pchannel].term
         unsure = [key for key in keys if key.term != term and key not in known]
         for start in range(0, len(unsure), _CALLS_AT_ONCE):
@@ -373,7 +380,7 @@ class ObjectLog:
 
 
 def deletable(below: Sequence[Key], fences: Set[Key]) -> list[Key]:
-    """Of the slots below a mark, in order, those that may go: all but the fences and the last one with records."""
+    """Return the deletable slots among those before a marker: all but the fences and the last data slot."""
     ends: dict[int, Key] = {}
     for fence in sorted(fences, reverse=True):
         ends[fence.term] = fence
@@ -383,13 +390,13 @@ def deletable(below: Sequence[Key], fences: Set[Key]) -> list[Key]:
 
 
 def _ahead_of(key: Key) -> Key:
-    """Where a busy owner's slots in flight surely have not come yet, and where one of its slots will begin."""
+    """Return a key beyond a busy owner's slots in flight, at which one of its slots must start."""
     steps = key.sequence // SLOT_STRIDE + SLOTS_IN_FLIGHT_MAX + 2
     return Key(key.term, steps * SLOT_STRIDE)
 
 
 async def _records_of(runtime: Runtime, slot: Slot) -> list[tuple[Position, memoryview]]:
-    """The slot's records, checked; off the loop when that takes long."""
+    """Verify and return a slot's records, off the event loop if it is large."""
     if slot.is_fence:
         return []
     if len(slot.data) <= _INLINE_BYTES_MAX:

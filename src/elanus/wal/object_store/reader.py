@@ -1,10 +1,11 @@
-"""Reading the chain of slots of the object-store log, in order, many at once.
+"""Reads the slot chain of the object-store WAL in order, with read-ahead.
 
-The chain begins at the root; each slot says where it goes on: data in the next sequence of its term, a fence in the
-term it names. A slot that is absent is the chain's end, if it was not truncated: before any slot is deleted a mark of
-truncation is stored, so "absent, and then no mark beyond" proves the end.
+The chain starts at the root, and each slot determines the next: a data slot leads to the next sequence number of its
+term, and a fence to the term that it names. An absent slot is the end of the chain unless it was truncated. A
+truncation marker is stored before any slot is deleted, so finding a slot absent and then no marker beyond it proves the
+end.
 
-Only a `get` decides what the chain is. A listing merely says which keys are worth asking for ahead of time.
+Only a `get` determines the chain. A listing is merely a hint for prefetching.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from elanus.wal.object_store.format import HEADER_BYTES, ROOT, Key, Slot, decode
 READ_AHEAD_SLOTS: Final = 64
 READ_AHEAD_BYTES: Final = 64 * MIB
 LIST_AFTER_SLOTS: Final = 3
-"""So many slots found one after another make a listing worth its while."""
+"""After this many consecutive slots are found, a listing for read-ahead pays off."""
 
 
 class Slots:
-    """The stored slots and marks of one pchannel."""
+    """Access to the slots and markers of one pchannel."""
 
     def __init__(self, runtime: Runtime, store: ObjectStore, pchannel: str) -> None:
         self.runtime = runtime
@@ -38,11 +39,11 @@ class Slots:
         self._store = store
 
     def name(self, key: Key) -> str:
-        """The object of a slot."""
+        """Return the object key of a slot."""
         return paths.log_slot(self.pchannel, *key)
 
     async def get(self, key: Key) -> Slot | None:
-        """The slot; None when it is absent. CorruptedError, StorageError."""
+        """Return the slot, or None if it is absent. Raises CorruptedError or StorageError."""
         name = self.name(key)
         try:
             return decode_slot(self.pchannel, key, name, await self._store.get(name))
@@ -50,7 +51,7 @@ class Slots:
             return None
 
     async def is_fence(self, key: Key) -> bool:
-        """Whether the slot exists and is a fence; reads no batches."""
+        """Return whether the slot exists and is a fence. Reads only the header."""
         name = self.name(key)
         try:
             return decode_slot(self.pchannel, key, name, await self._store.get_range(name, 0, HEADER_BYTES)).is_fence
@@ -58,26 +59,26 @@ class Slots:
             return False
 
     async def keys(self, term: int) -> list[Key]:
-        """Keys of the term's slots, in order; also of those beyond its fence, which count for nothing."""
+        """Return the keys of a term's slots in order, including invalid ones after its fence."""
         found = await self._store.list(paths.log_prefix(self.pchannel, term))
         return [Key(*parsed) for parsed in map(paths.parse_log_slot, found) if parsed is not None]
 
     async def all_keys(self) -> list[Key]:
-        """Keys of all slots, in order."""
+        """Return the keys of all slots in order."""
         found = await self._store.list(paths.log_prefix(self.pchannel))
         return [Key(*parsed) for parsed in map(paths.parse_log_slot, found) if parsed is not None]
 
     async def truncated(self) -> Key:
-        """The highest mark of truncation: slots below it may be gone; ROOT when there is none."""
+        """Return the highest truncation marker, before which slots may be deleted, or ROOT if there is none."""
         found = await self._store.list(paths.log_truncated_prefix(self.pchannel))
         return max((Key(*paths.parse_log_truncated(name)) for name in found), default=ROOT)
 
     async def was_opened(self, term: int) -> bool:
-        """Whether the term's opener left its head."""
+        """Return whether the term's head exists."""
         return await self._store.stat(paths.log_head(self.pchannel, term)) is not None
 
     async def beginning(self, after: Position) -> Key:
-        """A slot from which the chain leads over everything above `after`. TruncatedError if some of that is gone."""
+        """Return a slot from which the chain covers all records after `after`. Raises TruncatedError if any is gone."""
         key = Key(after.term, after.sequence)
         below = [one for one in await self.keys(key.term) if one <= key]
         if below and await self._leads_over(below[-1], key):
@@ -91,20 +92,20 @@ class Slots:
         return kept[-1] if kept else mark
 
     async def missing(self, key: Key) -> ElanusError:
-        """Why a slot that must have been stored is absent."""
+        """Return the error for a slot that must have been stored but is absent."""
         mark = await self.truncated()
         if key < mark:
             return TruncatedError(f"{self.pchannel}: records below {mark} were truncated")
         return CorruptedError(f"{self.name(key)} is missing")
 
     async def _leads_over(self, key: Key, wanted: Key) -> bool:
-        """Whether the slot at `key` holds the batch `wanted`, or comes right before it."""
+        """Return whether the slot at `key` holds the batch `wanted` or directly precedes it."""
         slot = await self.get(key)
         return slot is not None and (slot.is_fence or slot.next >= wanted)
 
 
 class Walk:
-    """Slots one after another from `key` on; `key` is always the one that comes next."""
+    """A cursor over the slot chain. `key` is always the next slot to read."""
 
     def __init__(self, slots: Slots, key: Key) -> None:
         self.key = key
@@ -117,7 +118,7 @@ class Walk:
         self._bytes_mean = 1.0
 
     async def next(self) -> Slot | None:
-        """The slot at `key`, which moves on; None when it is absent. CorruptedError, StorageError."""
+        """Return the slot at `key` and advance, or None if it is absent. Raises CorruptedError or StorageError."""
         key = self.key
         if self._in_a_row >= LIST_AFTER_SLOTS and self._listed != key.term:
             self._hints = deque(one for one in await self._slots.keys(key.term) if one >= key)
@@ -125,7 +126,7 @@ class Walk:
         self._read_ahead()
         ahead = self._ahead.pop(key, None)
         slot = await ahead[1] if ahead is not None else None
-        if slot is None:  # not asked for ahead, or asked too early
+        if slot is None:  # not prefetched, or prefetched too early
             slot = await self._slots.get(key)
         if slot is None:
             self._in_a_row = 0
@@ -136,13 +137,13 @@ class Walk:
         return slot
 
     def stop(self) -> None:
-        """Ask for nothing more."""
+        """Cancel the read-ahead."""
         for job, _ in self._ahead.values():
             job.cancel()
         self._ahead.clear()
 
     def _read_ahead(self) -> None:
-        """Keep as many requests in flight as memory allows. What turned out not to be on the chain is dropped."""
+        """Keep as many prefetches in flight as memory allows, and drop those that are not on the chain."""
         for key in [key for key in self._ahead if key < self.key]:
             self._ahead.pop(key)[0].cancel()
         while self._hints and self._hints[0] < self.key:

@@ -1,5 +1,5 @@
-"""Indexes over arrays: what exists, how it is built and mapped, and how a search through a row mask keeps its promise.
+"""Vector and scalar indexes: the index types, how they are built and mapped, and how filtered search keeps its recall.
 
-Knows arrays and masks, never segments. `registry` finds an index type by name, `exact` answers without an index,
-`plan` chooses between the two.
+This package works on arrays and row masks, never on segments. `registry` finds an index type by name,
+`scan.brute_force` searches without an index, and `planner` chooses between the two.
 """

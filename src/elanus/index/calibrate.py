@@ -1,18 +1,20 @@
-"""How hard an index's data is: the effort that finds the nearest rows, measured once when the index is built.
+"""Build-time recall calibration: measures the search parameters that an index needs on its own data.
 
-Recall at a given `ef` or `nprobe` depends on the data: clustered embeddings reach 0.99 where uniform noise reaches
-0.5. A search that promises recall under a filter has to know. So every build measures: queries that look like the data
-are searched with growing effort until the recall of their nearest `rank` rows reaches `RECALL`; the points go into the
-file.
+Recall at a given `ef` or `nprobe` depends on the data: clustered embeddings reach 0.99 where uniform noise reaches 0.5.
+A search that guarantees recall under a filter has to know which case it is in. So every build searches sample queries
+with increasing `ef` or `nprobe` (the "effort") until recall@`rank` reaches `RECALL`, and stores these calibration
+points in the index file.
 
-Queries to come are not stored, so two kinds stand for them, and the harder one counts. *Rows left out*: stored rows,
-whose own place in the answer does not count. They lie among lists as queries do, but a graph leads straight to them.
-*Rows moved* towards other rows, nearly as far as their nearest neighbours are away: no edge leads to them, and their
-neighbours are no longer one another's. (Moved by less they are so near a stored row that `ef` of 10 finds nearly all
-of their neighbours, where it finds 0.87 of real ones: 60k x 384 descriptions of Debian packages.)
+Real queries are not available, so two synthetic kinds are used and the harder one counts. *Leave-one-out* queries are
+stored rows whose own hit is ignored. They fall among IVF lists as real queries do, but a graph leads straight to them.
+*Perturbed* queries are rows moved towards other rows by nearly the distance to their nearest neighbour, so no edge
+leads to them and their neighbours are no longer each other's neighbours. (With a smaller shift they stay so close to a
+stored row that `ef` 10 finds nearly all their neighbours, where real queries get a recall of 0.87. Measured on 60k x
+384 embeddings of Debian package descriptions.)
 
-An index over codes orders rows only roughly. For it the build also measures how many of the best rows by code hold the
-`rank` nearest ones; where even `WIDTH_FACTORS` of them do not, the point says that the index cannot promise anything.
+A quantized index ranks rows only approximately. For it the build also measures how many top candidates by quantized
+score contain the true `rank` nearest rows. If even the largest of `WIDTH_FACTORS` is not enough, the point records that
+the index cannot guarantee recall.
 """
 
 from __future__ import annotations
@@ -36,25 +38,30 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 POINTS_VERSION: Final = 2
-"""Version of the file formats of all types that keep points (`contract.IndexType.file_version`). Whoever changes what
-is measured raises it: easier points in older files would break the promise, so these are built again."""
+"""The file format version (`contract.IndexType.file_version`) of all index types that store calibration points.
+
+Increase it when the measurement changes: optimistic points in older files would break the recall guarantee, so those
+files are rebuilt.
+"""
 RECALL: Final = 0.95
-"""What is promised under a filter."""
+"""The recall guaranteed for filtered searches."""
 WIDTH_RECALL: Final = 0.99
-"""What the candidates must hold at full effort, so that less effort can reach `RECALL`."""
+"""The recall that the candidates must have at full effort, so that a lower effort can still reach `RECALL`."""
 WIDTH_RECALL_MIN: Final = 0.98
-"""What the widest candidates must hold at least."""
+"""The minimum acceptable recall at the largest candidate count."""
 RANKS: Final = (10, 30, 100)
 WIDTH_FACTORS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 WIDTHS_TRIED: Final = (3, 6, 12)
-"""Places among these: up to where they are tried at first, and up to where if that was not enough."""
+"""Indexes into `WIDTH_FACTORS`: the largest factor of the first attempt and of each retry."""
 SAMPLE_QUERIES: Final = 128
-"""Of each kind."""
+"""Number of sample queries of each kind."""
 SHIFT: Final = np.float32(0.8)
-"""How far a sample moves, as a share of the distance to its nearest neighbour: all of it makes them harder than queries
-are."""
+"""A sample's shift, as a fraction of the distance to its nearest neighbour.
+
+A full shift is harder than real queries.
+"""
 SHIFT_MIN, SHIFT_MAX = np.float32(0.2), np.float32(0.5)
-"""Bounds on that, as shares of the way to the other row."""
+"""Bounds on the shift, as fractions of the distance to the other row."""
 
 
 Search: TypeAlias = Callable[[np.ndarray, int, int], BestRows]
@@ -63,8 +70,11 @@ Search: TypeAlias = Callable[[np.ndarray, int, int], BestRows]
 
 @dataclass(frozen=True)
 class Sample:
-    """Queries (q, ...); the stored row that each is itself, -1 where it is none, (q,); and by rank the true nearest
-    rows of each but itself, (q, rank)."""
+    """Calibration queries and their ground truth.
+
+    `queries` has shape (q, ...). `own` (q,) is the stored row that each query equals, or -1. `truths` maps a rank to
+    each query's true nearest rows excluding its own, with shape (q, rank).
+    """
 
     queries: np.ndarray
     own: Rows
@@ -72,7 +82,7 @@ class Sample:
 
 
 def sampled(queries: np.ndarray, own: Rows, search: Callable[[np.ndarray, int], BestRows], row_count: int) -> Sample:
-    """A sample of these queries; `search(queries, k)` is exact."""
+    """Compute the ground truth for these queries. `search(queries, k)` must be exact."""
     ranks = [rank for rank in RANKS if rank < row_count]
     if not ranks:
         return Sample(queries, own, {})
@@ -81,7 +91,7 @@ def sampled(queries: np.ndarray, own: Rows, search: Callable[[np.ndarray, int], 
 
 
 def others(found: Rows, own: Rows) -> Rows:
-    """Each line (q, n + 1) without the row `own`, or without its last one where that was not found: (q, n)."""
+    """Remove `own` from each line of `found` (q, n + 1), or the last entry if it is absent. Returns shape (q, n)."""
     left_out = (found == own[:, None]) & (own >= 0)[:, None]
     left_out[~left_out.any(axis=1), -1] = True
     rest: Rows = found[~left_out].reshape(len(found), -1)
@@ -89,14 +99,14 @@ def others(found: Rows, own: Rows) -> Rows:
 
 
 def recall(found: Rows, truth: Rows) -> float:
-    """Mean share of each query's true rows (q, k) that are among those found (q, anything); pads are ignored."""
+    """Return the fraction of the true rows (q, k) that appear in `found` (q, any), ignoring padding."""
     real = truth >= 0
     wanted = int(real.sum())
     return 1.0 if wanted == 0 else int((_places(found, truth) < found.shape[1])[real].sum()) / wanted
 
 
 def _places(found: Rows, truth: Rows) -> Rows:
-    """Where each true row stands among those found; their number where it is missing."""
+    """Return the rank of each true row within `found`, or the width of `found` if it is missing."""
     width = found.shape[1]
     stands = np.full(int(max(found.max(initial=0), truth.max(initial=0))) + 2, width, np.int32)
     ranks, out = np.arange(width, dtype=np.int32), np.empty_like(truth)
@@ -108,13 +118,13 @@ def _places(found: Rows, truth: Rows) -> Rows:
 
 
 def sample_rows(count: int) -> tuple[Rows, Rows]:
-    """Rows at even steps, and for each another one far away."""
+    """Return evenly spaced rows, and a distant partner row for each."""
     rows = np.linspace(0, count - 1, min(SAMPLE_QUERIES, count)).astype(np.int64)
     return rows, (rows * 7919 + count // 2) % max(count, 1)
 
 
 def sample_dense(vectors: Floats, metric: Metric) -> Sample:
-    """Both kinds of queries over vectors (n, dim)."""
+    """Build leave-one-out and perturbed queries from vectors of shape (n, dim)."""
     rows, away = sample_rows(len(vectors))
     column = Vectors(vectors)
     left_out, towards = vectors[rows], vectors[away] - vectors[rows]
@@ -131,7 +141,7 @@ def sample_dense(vectors: Floats, metric: Metric) -> Sample:
 
 
 def in_threads(search: Search, threads: int) -> Search:
-    """The search of an index with kernels of our own, its queries dealt out to threads; faiss deals them out itself."""
+    """Wrap `search` to split its queries across threads. For our own kernels; faiss parallelizes by itself."""
 
     def shared(queries: np.ndarray, k: int, effort: int) -> BestRows:
         blocks = [block for block in np.array_split(queries, threads) if len(block)]
@@ -153,12 +163,14 @@ def calibrate(
     ladder: Callable[[int], Sequence[int]],
     coded_rows: int = 0,
 ) -> tuple[Effort, ...]:
-    """One point for each rank. `search(queries, k, effort)` asks the index; `ladder(rank)` are the efforts to try,
-    ascending; the last one is taken where none is enough. `coded_rows`: how many rows an index over codes has, 0 where
-    scores are exact.
+    """Measure one calibration point per rank.
 
-    Where all ranks try the same efforts, as among lists, these do not say how many rows are found: the widest rank goes
-    first, and the others are looked up in its answers."""
+    `search(queries, k, effort)` searches the index. `ladder(rank)` gives the efforts to try in ascending order; the
+    last is used if none is enough. `coded_rows` is the row count of a quantized index, or 0 if scores are exact.
+
+    If all ranks share one ladder, as with IVF, the effort is independent of the number of results. The largest rank
+    then runs first and the others reuse its results.
+    """
     is_shared = ladder(RANKS[0]) == ladder(RANKS[-1])
     answers: dict[int, Rows] = {}
 
@@ -183,8 +195,10 @@ def calibrate(
 
 
 def _surely_found(asked: Callable[[int, int], Rows], width: int, truth: Rows, own: Rows, effort: int) -> float:
-    """The recall of the kind of queries that has less, less one standard error: where a few queries miss everything,
-    as among lists, a sample tells less than where all miss something."""
+    """Return the recall of the harder kind of query, minus one standard error.
+
+    If a few queries miss everything, as with IVF, the sample is less certain than if all queries miss a little.
+    """
     found = asked(width, effort)
     worst = 1.0
     for kind in (own >= 0, own < 0):
@@ -195,7 +209,7 @@ def _surely_found(asked: Callable[[int, int], Rows], width: int, truth: Rows, ow
 
 
 def _enough(steps: Sequence[int], measured: Callable[[int], float]) -> int:
-    """The least effort that reaches `RECALL`, between two steps by what each reached; the last where none does."""
+    """Return the lowest effort that reaches `RECALL`, interpolated between steps, or the last step if none does."""
     before, reached_before = steps[0], 0.0
     for step in steps:
         reached = measured(step)
@@ -207,9 +221,11 @@ def _enough(steps: Sequence[int], measured: Callable[[int], float]) -> int:
 
 
 def _width(asked: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int], row_count: int) -> int:
-    """How many of the best rows by code hold the true ones; more than there are rows if the widest do not. The effort
-    of a graph is how many rows its walk keeps in mind. So the first steps may hold the first widths, in a fraction of
-    the time that all take, and mostly tell as much."""
+    """Return how many top candidates by quantized score contain the true rows; above `row_count` if none suffices.
+
+    A graph's effort is the size of its candidate list. So low efforts can test the small widths in a fraction of the
+    time, and are usually conclusive.
+    """
     widths = [min(row_count, math.ceil(int(truth.shape[1]) * factor)) for factor in WIDTH_FACTORS]
     last = len(widths) - 1
     for at in WIDTHS_TRIED:
@@ -224,13 +240,15 @@ def _width(asked: Callable[[int, int], Rows], truth: Rows, efforts: Sequence[int
 
 
 def effort_for(points: Sequence[Effort], rank: int, fallback: float) -> float:
-    """The effort for any rank, by power law through the points; `fallback` per rank where there are none."""
+    """Interpolate the effort for `rank` by a power law through the points; without points use `fallback * rank`."""
     return _between([(point.rank, point.value) for point in points], rank) if points else fallback * rank
 
 
 def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
-    """How many candidates for any rank, in the same way; all rows where there are no points, more than there are where
-    a point that counts says that no number is enough."""
+    """Interpolate the candidate count for `rank`, like `effort_for`.
+
+    Returns `row_count` if there are no points, and more than that if the relevant point says that no count is enough.
+    """
     if not points:
         return row_count
     around = next((point for point in points if rank <= point.rank), points[-1])
@@ -241,7 +259,7 @@ def candidates_for(points: Sequence[Effort], rank: int, row_count: int) -> int:
 
 
 def _between(points: Sequence[tuple[int, int]], rank: int) -> float:
-    """By power law between the two points around the rank, or through the two that are nearest to it."""
+    """Interpolate by a power law between the two points around `rank`, or extrapolate from the nearest two."""
     if len(points) == 1 or rank <= points[0][0]:
         return points[0][1] * max(1.0, rank / points[0][0])
     (first_rank, first), (last_rank, last) = next(

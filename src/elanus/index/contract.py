@@ -1,10 +1,12 @@
-"""What an index type has to offer, and the values that go in and out.
+"""The interfaces of index types and built indexes, and their value types.
 
-Arrays have these shapes and dtypes everywhere in this package: vectors float32 (n, dim) C-contiguous, queries float32
-(q, dim), scores float32 (q, k), rows int64 (q, k). `index.binary`, `index.sparse` and `index.multi` say how vectors of
-other kinds are held. A row is the place of a vector in its array. Answers with fewer than k rows are filled up with row
--1 and the worst score there is. Scores are Milvus's: for L2 the squared distance, smaller is better; for IP and COSINE
-larger is better. Rows with equal scores are in ascending order.
+Throughout this package, vectors are C-contiguous float32 (n, dim), queries float32 (q, dim), scores float32 (q, k) and
+rows int64 (q, k). `columns.binary`, `columns.sparse` and `columns.vector_arrays` describe the other vector layouts. A
+row is a vector's offset in its array. Results with fewer than k rows are padded with row -1 and the worst possible
+score.
+
+Scores follow Milvus: L2 is the squared distance and smaller is better; for IP and COSINE larger is better. Rows with
+equal scores are in ascending order.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ Rows: TypeAlias = npt.NDArray[np.int64]
 Bools: TypeAlias = npt.NDArray[np.bool_]
 Bytes: TypeAlias = npt.NDArray[np.uint8]
 SearchParams: TypeAlias = Mapping[str, object]
-"""Search parameters as `registry.validate_search` returned them."""
+"""Search parameters as returned by `registry.validate_search`."""
 
 
 class BestRows(NamedTuple):
@@ -39,43 +41,43 @@ class BestRows(NamedTuple):
 
     @property
     def is_full(self) -> bool:
-        """Whether each query has as many rows as were asked for."""
+        """Whether every query has k rows, without padding."""
         if len(self.rows) == 1:
             return self.rows.item(-1) >= 0
         return bool(self.rows[:, -1].min(initial=0) >= 0)
 
 
 Found: TypeAlias = BestRows
-"""The same, as packages with index types of their own may know it."""
+"""An alias of `BestRows` that index plug-ins may use."""
 
 
 @dataclass(frozen=True)
 class RowMask:
-    """Which rows may be found: `keep` is bool (n,) and never changes; `count` is how many are True."""
+    """The rows that a search may return. `keep` is an immutable bool (n,); `count` is its number of True entries."""
 
     keep: Bools
     count: int
 
     @classmethod
     def of(cls, keep: Bools) -> RowMask:
-        """A mask from its bools alone; counts them."""
+        """Create a mask from a bool array, counting its True entries."""
         return cls(keep, int(np.count_nonzero(keep)))
 
     @cached_property
     def bits(self) -> Bytes:
-        """One bit a row, least significant first, uint8 (ceil(n / 8),)."""
+        """The mask as a bitmap, least significant bit first: uint8 (ceil(n / 8),)."""
         return np.packbits(self.keep, bitorder="little")
 
     @cached_property
     def rows(self) -> Rows:
-        """The rows kept, ascending."""
+        """The selected rows in ascending order."""
         return np.flatnonzero(self.keep)
 
 
 class ResolvedIndex(msgspec.Struct, frozen=True):
-    """The concrete index behind a definition: AUTOINDEX replaced, defaults filled in.
+    """The concrete index for a definition, with AUTOINDEX resolved and defaults filled in.
 
-    `needs_file` is False where nothing is built: FLAT scans the vector column.
+    `needs_file` is False if nothing is built, as for FLAT, which scans the vector column.
     """
 
     index_type: str
@@ -85,7 +87,7 @@ class ResolvedIndex(msgspec.Struct, frozen=True):
 
 
 class VectorIndex(Protocol):
-    """A built index, mapped. Immutable; any number of threads may search it at once."""
+    """A built, memory-mapped index. It is immutable and safe for concurrent searches."""
 
     @property
     def index_type(self) -> str:
@@ -99,52 +101,61 @@ class VectorIndex(Protocol):
 
     @property
     def row_count(self) -> int:
-        """Rows it holds: 0 .. row_count - 1."""
+        """The number of indexed rows, numbered from 0."""
         ...
 
     @property
     def dimension(self) -> int:
-        """Floats in a vector."""
+        """The vector dimension."""
         ...
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the file it is mapped from."""
+        """The size of the index file in bytes."""
         ...
 
     @property
     def scores_exactly(self) -> bool:
-        """Whether its scores are computed from the vectors themselves. An index that computes them from compressed
-        codes says False, and its callers score the rows that it found once more, from the vectors."""
+        """Whether scores are computed from the raw vectors.
+
+        A quantized index returns False, and its callers rescore the rows it finds from the raw vectors.
+        """
         ...
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """The k best rows of those that `mask` keeps, as far as the index finds them: it may miss some, and return
-        fewer than k although there are more."""
+        """Return the approximate top k rows within `mask`.
+
+        The index may miss some, and may return fewer than k even if more exist.
+        """
         ...
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """How many rows a search for k should ask the index for. Scored exactly, the k best of them are the answer.
-        This is k itself where `scores_exactly`."""
+        """Return how many candidates to fetch for a top-k search; the result is the best k after exact rescoring.
+
+        This is k itself if `scores_exactly`.
+        """
         ...
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Search parameters for reaching farther than k: with them the index finds the `rank` nearest rows, with a
-        recall of `calibrate.RECALL` or that which `params` give for the k nearest, whichever is higher. Ask for as many
-        rows as `candidates` says for the result. If that is more than the index holds, it cannot reach so far."""
+        """Return search parameters that extend a top-k search to the `rank` nearest rows.
+
+        Their recall is `calibrate.RECALL` or the recall that `params` give for k, whichever is higher. Fetch as many
+        rows as `candidates` returns for these parameters. If that exceeds the row count, the index cannot reach this
+        rank.
+        """
         ...
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Estimated microseconds that one query for k rows takes on one core, without scoring them once more."""
+        """Estimate the microseconds of one top-k query on one core, excluding rescoring."""
         ...
 
 
 class IndexType(Protocol):
-    """One kind of index, without state. A new kind needs a file with one of these, and a line in `registry`."""
+    """A stateless index type. A new type needs a module that implements this and an entry in `registry`."""
 
     @property
     def name(self) -> str:
-        """As users write it."""
+        """The `index_type` that users write."""
         ...
 
     @property
@@ -159,12 +170,12 @@ class IndexType(Protocol):
 
     @property
     def build_parameters(self) -> tuple[Parameter, ...]:
-        """What a definition may say."""
+        """The parameters that an index definition accepts."""
         ...
 
     @property
     def search_parameters(self) -> tuple[Parameter, ...]:
-        """What a search may say."""
+        """The parameters that a search accepts."""
         ...
 
     @property
@@ -174,8 +185,10 @@ class IndexType(Protocol):
 
     @property
     def file_version(self) -> int:
-        """The version of its file format, counted from 1. It grows with every change after which older files are not
-        read: they are built again."""
+        """The file format version, starting at 1.
+
+        It increases with every change that makes older files unreadable; those files are rebuilt.
+        """
         ...
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
@@ -183,42 +196,49 @@ class IndexType(Protocol):
         ...
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """What is built for this definition, with defaults filled in. `params` were validated."""
+        """Return the index to build for this definition, with defaults filled in. `params` are already validated."""
         ...
 
     def check_search(self, params: SearchParams, k: int) -> None:
-        """Raise `SearchParameterError` when the parameters, each of them in its range, cannot be used with this k."""
+        """Raise `SearchParameterError` if the parameters, each within its range, cannot be used with this k."""
         ...
 
 
 class FileIndexType(IndexType, Protocol):
-    """A kind of index that lives in a file of its own."""
+    """An index type that is stored in its own file."""
 
     @property
     def answers_alone(self) -> bool:
-        """Whether searches read the index only, so that the column of vectors need not be in memory."""
+        """Whether searches read only the index, so that the vector column need not be in memory."""
         ...
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """The file, as consecutive parts. Uses `threads` cores while it runs. `vectors` are float32 (n, dim) for dense
-        types, uint8 (n, dim / 8) for binary, a large_binary array for sparse ones; of lists of vectors all vectors."""
+        """Build the index on `threads` cores and return its file as consecutive buffers.
+
+        `vectors` is float32 (n, dim) for dense types, uint8 (n, dim / 8) for binary types, and a large_binary array for
+        sparse types. For vector arrays it holds all the element vectors.
+        """
         ...
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """How much memory an index of a file of that size takes when it is loaded and searched. `params` are those it
-        was built with."""
+        """Estimate the memory that an index file of this size uses when loaded and searched.
+
+        `params` are its build parameters.
+        """
         ...
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Open a file without copying it; `data` must stay unchanged and is kept alive."""
+        """Open an index file without copying it. `data` must not change, and the index holds a reference to it."""
         ...
 
 
 @runtime_checkable
 class DiskIndexType(FileIndexType, Protocol):
-    """A kind of index that reads most of its file from disk, while it searches."""
+    """An index type that reads most of its file from disk during searches."""
 
     def load_with(self, data: memoryview, file: ReadFile, in_memory: bool) -> VectorIndex:
-        """As `load`; most of the index is read from `file`, of which `data` is the mapping. `in_memory`: the rest is
-        copied into memory of this process."""
+        """Open an index like `load`, reading most of it from `file`, of which `data` is the mapping.
+
+        With `in_memory`, the remaining parts are copied to the heap.
+        """
         ...

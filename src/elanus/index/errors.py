@@ -1,4 +1,4 @@
-"""What a client can get wrong about indexes, with Milvus's codes."""
+"""Client errors about indexes, with Milvus's codes."""
 
 from __future__ import annotations
 
@@ -6,34 +6,34 @@ from elanus.base.errors import Action, ElanusError
 
 
 class IndexParameterError(ElanusError):
-    """An index definition that cannot be accepted."""
+    """The index definition is invalid."""
 
     code = 1100
     action = Action.FIX_REQUEST
 
 
 class IndexTypeNotServedError(IndexParameterError):
-    """An index type that Milvus has and this server does not."""
+    """Milvus has this index type, but this server does not support it."""
 
     action = Action.UNSUPPORTED
 
 
 class IndexBuildError(ElanusError):
-    """The library that builds an index gave up on this data and these parameters; it would again."""
+    """The index library failed on this data with these parameters. A retry would fail too."""
 
     code = 2099
     action = Action.FIX_REQUEST
 
 
 class MetricError(ElanusError):
-    """A metric of another package failed on these vectors; it would again."""
+    """A plug-in metric failed on these vectors. A retry would fail too."""
 
     code = 2099
     action = Action.FIX_REQUEST
 
 
 class SearchParameterError(ElanusError):
-    """Search parameters that do not fit the index."""
+    """The search parameters are invalid for the index."""
 
     code = 65535
     action = Action.FIX_REQUEST

@@ -1,5 +1,4 @@
-"""The base of indexes that always find the very best rows, also under a filter: `plan` returns what they find as it
-is."""
+"""The base class of exact indexes, which find the true top k even under a filter. `planner` trusts their results."""
 
 from __future__ import annotations
 
@@ -9,19 +8,19 @@ from elanus.index.contract import RowMask, SearchParams
 
 
 class CompleteIndex:
-    """Base of indexes whose `search` gives the very best kept rows with their own scores under every mask, and inside
-    the range where the parameters have a `radius`: a short answer means that there are no more."""
+    """Base class of indexes whose `search` returns the true top k, with exact scores, under any mask.
+
+    It also applies the range if the parameters have a `radius`. A short result means that there are no more rows.
+    """
 
     scores_exactly = True
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """See the contract."""
         return params
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """Estimated microseconds on one core of all these queries."""
+        """Estimate the microseconds that these queries take on one core."""
         raise NotImplementedError

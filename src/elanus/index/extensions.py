@@ -1,8 +1,8 @@
-"""Index types from other packages: the entry points of the group `elanus.indexes`.
+"""Plug-in index types, registered under the entry point group `elanus.indexes`.
 
-An entry point's name is the index type's, in any spelling of case; its value is a class that is built without arguments
-and answers as `contract.FileIndexType` says. Nothing is imported before a definition or a file names it. Types of ours
-cannot be replaced so.
+The entry point's name is the index type's name, in any case. Its value is a class that takes no constructor arguments
+and implements `contract.FileIndexType`. A plug-in is imported only when a definition or a file names it. Built-in types
+cannot be overridden.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ GROUP: Final = "elanus.indexes"
 
 @cache
 def find_extension(upper_name: str) -> FileIndexType | None:
-    """The type of that name; None if no package has it. IndexParameterError if its package cannot be imported."""
+    """Return the plug-in type with this name, or None. Raises IndexParameterError if it cannot be loaded."""
     try:
         return cast("FileIndexType | None", load_extension(GROUP, upper_name))
     except ExtensionError as error:

@@ -1,7 +1,7 @@
-"""FAISS: an index that is named as faiss's own factory names it, `faiss_index_name="IVF64,Flat"`.
+"""FAISS: an index specified by a faiss factory string, such as `faiss_index_name="IVF64,Flat"`.
 
-Names stand for the types that are served here, so that what a definition may ask for in size and time is bounded as it
-is for these, and answers are scored as exactly. The factory knows more names; those are refused.
+Each supported string maps to a built-in index type, so the same limits on size and build time apply and results are
+scored just as exactly. Other factory strings are rejected.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ _NAMES: Final[Mapping[str, IndexType]] = {
     "BFlat": BinFlat(),
     r"BIVF(?P<nlist>\d{1,9})": BinIvfFlat(),
 }
-"""What a name looks like; its groups are build parameters of the type."""
+"""Factory string patterns. Their named groups are build parameters of the type."""
 
 
 class FaissNamed(Declaration):
-    """The type itself."""
+    """The FAISS index type."""
 
     name = "FAISS"
     data_types = FLOAT_TYPES | {DataType.BINARY_VECTOR}
@@ -55,7 +55,7 @@ class FaissNamed(Declaration):
     search_parameters = (NPROBE, EF)
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """As the type that is meant, whose parameters must be in their ranges."""
+        """Validate the definition and its parameter ranges as the type that the factory string maps to."""
         super().check_field(params, field)
         kind, given = _meant(params)
         for one in kind.build_parameters:
@@ -64,7 +64,7 @@ class FaissNamed(Declaration):
         kind.check_field(given, field)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """The type that is meant."""
+        """Resolve to the type that the factory string maps to."""
         kind, given = _meant(params)
         return kind.resolve(given, field)
 

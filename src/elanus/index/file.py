@@ -1,11 +1,11 @@
-"""The file of an index: what faiss wrote, or arrays of our own, then a trailer that says what it is.
+"""The index file format: faiss's serialization or our own arrays, followed by a descriptive trailer.
 
     faiss bytes or arrays | trailer (JSON) | trailer length, u32 | CRC-32 of trailer, u32 | magic, 8 bytes
 
-The trailer comes last so that faiss finds its own format at offset 0 and the file maps as it is. The magic carries the
-version of all this; each type has one of its own (`contract.IndexType.file_version`), which the manifest names with the
-file: the former changes only together with all of the latter. Reading maps: nothing of the vectors is copied. The
-checksum of the whole file is the manifest's affair.
+The trailer comes last so that faiss finds its format at offset 0 and the file can be mapped as it is. The magic carries
+the version of this container. Each index type also has its own version (`contract.IndexType.file_version`), which the
+manifest records with the file; changing the container version requires changing all of those. Reading maps the file and
+copies no vectors. The whole-file checksum is stored in the manifest.
 """
 
 from __future__ import annotations
@@ -29,22 +29,24 @@ from elanus.model.types import Metric
 
 MAGIC: Final = b"ELNSIDX1"
 ALIGNMENT: Final = 4096
-"""Of sections, in bytes: a page of memory and a sector of a disk."""
+"""Section alignment in bytes: one memory page and one disk sector."""
 FOOTER: Final = struct.Struct("<II8s")
 PIECE_BYTES: Final = MIB
-"""What faiss writes comes in pieces of this size."""
+"""The chunk size in which faiss's output is collected."""
 INNER_BYTES: Final = "inner_bytes"
-"""The parameter of a file with another one in it that says how long that one is."""
+"""The trailer parameter that holds the length of a nested index file."""
 _COUNT_BYTES: Final = 8
 _MARK_BYTES: Final = 4
 _GRAPH_OVER_FLOATS: Final = b"IHNf"
 _ROW_COUNT_AT: Final = slice(8, 8 + _COUNT_BYTES)
-"""In faiss's file of an index without vectors, behind its kind and dimension; it ends with the number of floats."""
+"""The row count's location in a serialized empty flat index, after type and dimension. The float count comes last."""
 
 
 class Effort(msgspec.Struct, frozen=True):
-    """A calibration point: the search parameter's value that finds the `rank` nearest rows among the best `candidates`
-    by the index's own scores; 0 where these are exact, and as many as `rank` are enough."""
+    """A calibration point: the search parameter `value` that finds the `rank` nearest rows in the top `candidates`.
+
+    `candidates` is 0 if the index's scores are exact, so that `rank` rows are enough.
+    """
 
     rank: int
     value: int
@@ -52,7 +54,7 @@ class Effort(msgspec.Struct, frozen=True):
 
 
 class Section(msgspec.Struct, frozen=True):
-    """An array within the file: NumPy's name of its dtype, its shape, and where its bytes begin."""
+    """An array in the file: its NumPy dtype, shape and byte offset."""
 
     dtype: str
     shape: tuple[int, ...]
@@ -60,7 +62,7 @@ class Section(msgspec.Struct, frozen=True):
 
 
 class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an index file holds. `sections` are the arrays of an index of our own, by name."""
+    """The description of an index file. `sections` locates the arrays of a non-faiss index by name."""
 
     index_type: str
     metric: Metric
@@ -72,11 +74,11 @@ class Trailer(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Sectioned(Protocol):
-    """A trailer of any kind of index that is arrays."""
+    """The trailer of any index that is stored as arrays."""
 
     @property
     def sections(self) -> Mapping[str, Section]:
-        """See `Trailer`."""
+        """The arrays by name."""
         ...
 
 
@@ -84,30 +86,32 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 def write(index: Any, trailer: Trailer) -> Sequence[memoryview]:
-    """The parts of the file of a faiss index, to be written one after the other."""
+    """Serialize a faiss index and return the file as consecutive buffers."""
     faiss = library()
     is_binary = isinstance(index, faiss.IndexBinary)
     return write_parts(_written(faiss.write_index_binary if is_binary else faiss.write_index, index), trailer)
 
 
 def write_over(graph: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
-    """The same of a faiss graph over these vectors, whatever it stands on now. The vectors are not copied: who writes
-    the file reads them from where they are."""
+    """Serialize a faiss graph with `vectors` as its storage, replacing its current storage.
+
+    The vectors are not copied: the returned buffers are views of them.
+    """
     faiss = library()
     pieces = _written(faiss.write_index, graph, faiss.IO_FLAG_SKIP_STORAGE)
-    # In the place of the vectors that were left out, faiss writes a mark, which may lie in two pieces.
+    # faiss writes a marker in place of the skipped storage, and it may span two chunks.
     links = [*pieces[:-2], memoryview(b"".join(pieces[-2:]))[:-_MARK_BYTES]]
     links[0] = links[0][len(_GRAPH_OVER_FLOATS) :]
     return write_parts([memoryview(_GRAPH_OVER_FLOATS), *links, *_flat(vectors, graph.metric_type)], trailer)
 
 
 def write_beside(codes: Any, vectors: Floats, trailer: Trailer) -> Sequence[memoryview]:
-    """A faiss index over codes, and behind it one of the vectors themselves, which are not copied either."""
+    """Serialize a quantized faiss index followed by a flat index of `vectors`, which are not copied."""
     return write_parts([*_written(library().write_index, codes), *_flat(vectors, codes.metric_type)], trailer)
 
 
 def _flat(vectors: Floats, metric: int) -> list[memoryview]:
-    """What faiss would write of an `IndexFlat` of the vectors."""
+    """Return the bytes that faiss would write for an `IndexFlat` of these vectors."""
     faiss = library()
     head = faiss.serialize_index(faiss.IndexFlat(vectors.shape[1], metric))
     head[_ROW_COUNT_AT].view("<i8")[:] = len(vectors)
@@ -116,7 +120,7 @@ def _flat(vectors: Floats, metric: int) -> list[memoryview]:
 
 
 def _written(write_index: Callable[..., None], index: Any, *flags: int) -> list[memoryview]:
-    """What faiss writes, piece by piece: to join it, faiss would take up to three times its size."""
+    """Collect faiss's output in chunks. Serializing into one buffer would take up to three times its size."""
     faiss = library()
     pieces: list[memoryview] = []
 
@@ -126,12 +130,12 @@ def _written(write_index: Callable[..., None], index: Any, *flags: int) -> list[
     writer = faiss.PyCallbackIOWriter(take)
     buffered = faiss.BufferedIOWriter(writer, PIECE_BYTES)
     write_index(index, buffered, *flags)
-    del buffered  # which writes what it still holds
+    del buffered  # flushes the buffer
     return pieces
 
 
 def write_parts(body: Sequence[memoryview], trailer: msgspec.Struct, magic: bytes = MAGIC) -> Sequence[memoryview]:
-    """The parts of the file of any index: what it says of itself comes last."""
+    """Append the trailer and footer to `body`, and return the file as consecutive buffers."""
     text = msgspec.json.encode(trailer)
     return [*body, memoryview(text + FOOTER.pack(len(text), zlib.crc32(text), magic))]
 
@@ -139,7 +143,7 @@ def write_parts(body: Sequence[memoryview], trailer: msgspec.Struct, magic: byte
 def write_arrays(
     arrays: Mapping[str, npt.NDArray[Any]], trailer: msgspec.Struct, magic: bytes = MAGIC
 ) -> Sequence[memoryview]:
-    """The parts of the file of an index that is arrays, each at a multiple of `ALIGNMENT`."""
+    """Serialize an index made of arrays, each aligned to `ALIGNMENT`."""
     body: list[memoryview] = []
     sections: dict[str, Section] = {}
     offset = 0
@@ -155,41 +159,44 @@ def write_arrays(
 def write_around(
     inner: Sequence[memoryview], arrays: Mapping[str, npt.NDArray[Any]], trailer: Trailer
 ) -> Sequence[memoryview]:
-    """The parts of the file of an index that stands on another one: that one's file, then arrays of its own."""
+    """Serialize an index that wraps another: the inner file, then its own arrays."""
     size = sum(len(part) for part in inner)
     trailer = msgspec.structs.replace(trailer, params={**trailer.params, INNER_BYTES: size})
-    # Sections count from where the arrays begin.
+    # Section offsets are relative to the start of the arrays.
     return [*inner, memoryview(bytes(-size % ALIGNMENT)), *write_arrays(arrays, trailer)]
 
 
 def split_around(data: memoryview, trailer: Trailer) -> tuple[memoryview, memoryview]:
-    """The inner file in such a one, and what its arrays are read from."""
+    """Split a file from `write_around` into the inner file and the array area."""
     size = int(trailer.params[INNER_BYTES])
     return data[:size], data[size + -size % ALIGNMENT :]
 
 
 def read_array(data: memoryview, trailer: Sectioned, name: str) -> npt.NDArray[Any]:
-    """An array that `write_arrays` wrote, viewing `data`, never writable (a kernel is compiled for either kind);
-    `CorruptedError` if the file is too short for it."""
+    """Return a read-only view of an array written by `write_arrays`.
+
+    It is always read-only because numba compiles separately for writable arrays. Raises CorruptedError if the section
+    is missing or truncated.
+    """
     section = trailer.sections.get(name)
     if section is None:
         raise CorruptedError(f"index file: no section {name}")
     dtype = np.dtype(section.dtype)
     count = math.prod(section.shape)
     if section.offset + count * dtype.itemsize > len(data):
-        raise CorruptedError(f"index file: section {name} reaches beyond the end")
+        raise CorruptedError(f"index file: section {name} extends past the end of the file")
     return np.frombuffer(data.toreadonly(), dtype, count, section.offset).reshape(section.shape)
 
 
 def read_trailer(data: memoryview) -> Trailer:
-    """The trailer of a vector index's file; `CorruptedError` if this is none."""
+    """Read the trailer of a vector index file. Raises CorruptedError if it is invalid."""
     return read_trailer_as(data, Trailer, MAGIC)
 
 
 def read_trailer_as(data: memoryview, kind: type[T], magic: bytes) -> T:
-    """The trailer of a file that ends in this magic; `CorruptedError` if it does not."""
+    """Read the trailer of a file that ends in `magic`. Raises CorruptedError if it is invalid."""
     if len(data) < FOOTER.size:
-        raise CorruptedError(f"index file: {len(data)} bytes are too few")
+        raise CorruptedError(f"index file: too short ({len(data)} bytes)")
     length, checksum, found = FOOTER.unpack(data[-FOOTER.size :])
     if found != magic:
         raise CorruptedError(f"index file: ends in {found!r}, not in {magic!r}")
@@ -200,7 +207,7 @@ def read_trailer_as(data: memoryview, kind: type[T], magic: bytes) -> T:
 
 
 def map_faiss(data: memoryview, is_binary: bool = False) -> tuple[Any, object]:
-    """The faiss index that views `data`, and what must be kept alive with it."""
+    """Return a faiss index that views `data`, and the objects that must outlive it."""
     faiss = library()
     reader, view = _reader(data)
     read = faiss.read_index_binary if is_binary else faiss.read_index
@@ -208,7 +215,7 @@ def map_faiss(data: memoryview, is_binary: bool = False) -> tuple[Any, object]:
 
 
 def map_beside(data: memoryview) -> tuple[Any, object]:
-    """The same of what `write_beside` wrote: an index that ranks by the vectors what the one over codes finds."""
+    """Map a file from `write_beside` like `map_faiss`, as an index that refines quantized hits by the raw vectors."""
     faiss = library()
     reader, view = _reader(data)
     codes, vectors = (faiss.read_index(reader, faiss.IO_FLAG_MMAP_IFC) for _ in range(2))

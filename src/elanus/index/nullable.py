@@ -1,10 +1,10 @@
-"""Indexes over columns of which some vectors are null: any index over those that are given, and the row of each.
+"""Indexes over nullable vector columns: any index over the non-null vectors, plus their row numbers.
 
-To whoever asks it is an index of all rows, in whose rankings the nulls stand at even distances: of k rows asked for, it
-tells as many as have a vector on average. So a planner that looks farther where fewer rows pass comes to look just as
-far as in a column without nulls.
+To callers it behaves like an index of all rows in whose rankings the nulls are evenly spread: asked for k rows, it
+returns as many as are non-null on average. So the planner, which searches deeper when fewer rows pass, ends up
+searching exactly as deep as in a column without nulls.
 
-The file: the inner file, then `given`, int64 (vectors): the row of each, ascending.
+The file is the inner index's file followed by `given`, int64 (vectors): the ascending row of each vector.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ from elanus.model.types import Metric
 
 GIVEN: Final = "given"
 MOVED_ROWS: Final = 4096
-"""Vectors that are moved within their memory at a time."""
+"""Vectors moved at a time when compacting in place."""
 
 
 def build_given(
     kind: FileIndexType, resolved: ResolvedIndex, vectors: Any, given: Bools, threads: int
 ) -> Sequence[memoryview]:
-    """The file over the rows of `vectors` that are `given`."""
+    """Build the index file over the rows of `vectors` where `given` is true."""
     rows: Rows = np.flatnonzero(given)
-    if not len(rows):  # An index needs a vector. No search gets to see this one, as its row is null.
+    if not len(rows):  # An index needs one vector. Its row is null, so no search returns it.
         rows, vectors = np.zeros(1, np.int64), np.zeros_like(vectors[:1])
     inner = kind.build(resolved, _moved(vectors, rows) if isinstance(vectors, OwnVectors) else vectors[rows], threads)
     metric = resolved.metric or Metric.COSINE
@@ -47,7 +47,7 @@ def build_given(
 
 
 def _moved(vectors: OwnVectors, rows: Rows) -> OwnVectors:
-    """These rows, ascending, at the beginning of the memory that all of them are in."""
+    """Move these ascending rows to the front of `vectors` in place, and return that prefix."""
     for start in range(0, len(rows), MOVED_ROWS):
         piece = rows[start : start + MOVED_ROWS]
         vectors[start : start + len(piece)] = vectors[piece]
@@ -55,19 +55,19 @@ def _moved(vectors: OwnVectors, rows: Rows) -> OwnVectors:
 
 
 def is_of_given(trailer: Trailer) -> bool:
-    """Whether a file is what `build_given` made."""
+    """Return whether the file was made by `build_given`."""
     return INNER_BYTES in trailer.params and GIVEN in trailer.sections
 
 
 class GivenIndex:
-    """A mapped file."""
+    """A memory-mapped index over the non-null rows of a column."""
 
     def __init__(self, data: memoryview, open_inner: Callable[[memoryview], VectorIndex]) -> None:
-        """`open_inner` opens the inner index's file, with which `data` begins."""
+        """`open_inner` opens the inner index, whose file is at the start of `data`."""
         trailer = read_trailer(data)
         inner, arrays = split_around(data, trailer)
         self._inner = open_inner(inner)
-        # Copied, so that what is opened in memory of this process keeps nothing mapped.
+        # Copied, so that an index loaded onto the heap does not keep the mapping alive.
         self._rows: Rows = read_array(arrays, trailer, GIVEN).copy()
         self.index_type = trailer.index_type
         self.metric = trailer.metric
@@ -77,7 +77,7 @@ class GivenIndex:
         self.scores_exactly = self._inner.scores_exactly
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract and the module's head."""
+        """Search the inner index and map its hits back to row numbers."""
         answer = empty_answer(len(queries), k, self.metric)
         kept = None if mask is None else RowMask.of(mask.keep[self._rows])
         count = min(self._among_given(k) if kept is None else k, self._inner.row_count)
@@ -87,21 +87,18 @@ class GivenIndex:
         return answer
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         return self._among_all(self._inner.candidates(self._among_given(k), params))
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """See the contract."""
         return self._inner.params_for(k, max(k, self._among_given(rank)), params)
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """See the contract."""
         return self._inner.cost_us(self._among_given(k), params)
 
     def _among_given(self, count: int) -> int:
-        """How many of that many rows have a vector."""
+        """Return the expected number of non-null rows among `count` rows."""
         return -(-count * len(self._rows) // self.row_count)
 
     def _among_all(self, count: int) -> int:
-        """Of how many rows that many have a vector."""
+        """Return the number of rows expected to contain `count` non-null ones."""
         return -(-count * self.row_count // len(self._rows))

@@ -1,7 +1,7 @@
-"""Index definitions: what a user asked to be built on a field.
+"""Index definitions: the indexes that users request on fields.
 
-A JSON field, the dynamic one included, takes one index for each path. `parse_path` reads a path as users write it: a
-name and any number of keys in quotes and positions, each in brackets.
+A JSON field, including the dynamic field, takes one index per path. `parse_path` parses a path as users write it: a
+name followed by any number of bracketed quoted keys and array indexes.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ _STEP: Final = re.compile(r"""\[\s*(?:"([^"]*)"|'([^']*)'|(\d{1,18}))\s*\]""", r
 
 
 def parse_path(text: str) -> tuple[str, ...]:
-    """The steps of a path, the name first; positions are told from keys by their brackets. RequestError."""
+    """Parse a path into strings, name first; array indexes keep their brackets. Raises RequestError if malformed."""
     return tuple(f"[{step}]" if isinstance(step, int) else step for step in parse_steps(text))
 
 
 def parse_steps(text: str) -> tuple[str | int, ...]:
-    """The steps of a path: its name, then keys and positions. RequestError."""
+    """Parse a path into its name, keys (str) and array indexes (int). Raises RequestError if malformed."""
     name = _NAME.match(text)
     steps: list[str | int] = [name.group()] if name else []
     at = name.end() if name else 0
@@ -47,31 +47,36 @@ def parse_steps(text: str) -> tuple[str | int, ...]:
 
 
 def is_mapped(params: Mapping[str, str]) -> bool:
-    """What `mmap.enabled` says; files are mapped where it is not given."""
+    """Return the value of `mmap.enabled`, which defaults to true."""
     return params.get(MMAP, "true").lower() != "false"
 
 
 def path_in(params: Mapping[str, str], field_name: str) -> tuple[str, ...]:
-    """Which part of the field the definition is about: its name alone where it says nothing."""
+    """Return the path that an index definition covers: its `json_path`, or else just the field name."""
     return parse_path(params[JSON_PATH]) if JSON_PATH in params else (field_name,)
 
 
 # --- parameters as clients write them ---------------------------------------------------------------------------------
 NESTED: Final = "params"
-"""Some clients put an index type's own parameters into the text of a JSON object under this key."""
+"""Some clients put type-specific index parameters in a JSON-encoded object under this key."""
 _ALWAYS_APART: Final = frozenset(("index_type", "metric_type"))
 
 
 def flattened(given: Mapping[str, str]) -> dict[str, str]:
-    """Index parameters with those of the object under `NESTED` beside it; there they win. BadParameterError."""
+    """Merge the members of the JSON object under `NESTED` into the top level, where they take precedence.
+
+    Raises BadParameterError if it is not a JSON object.
+    """
     others = {key: value for key, value in given.items() if key != NESTED}
     text = given.get(NESTED)
     return {**others, **_members(text), NESTED: text} if text else others
 
 
 def as_given(params: Mapping[str, str]) -> dict[str, str]:
-    """Flattened parameters as clients are told them: as one gave them, and as they were altered since; type and metric
-    always for themselves."""
+    """Undo `flattened` for reporting: return the parameters as the client gave them, plus later alterations.
+
+    The index type and metric always appear at the top level.
+    """
     members = _members(params.get(NESTED, "{}"))
     return {key: value for key, value in params.items() if key in _ALWAYS_APART or members.get(key) != value}
 
@@ -86,9 +91,9 @@ def _members(text: str) -> dict[str, str]:
     return {key: value if isinstance(value, str) else json.dumps(value) for key, value in found.items()}
 
 
-# --- when files come near ---------------------------------------------------------------------------------------------
+# --- cache warmup -----------------------------------------------------------------------------------------------------
 class Warmup(StrEnum):
-    """When a file comes near that may be away: before its load has ended, soon after, or when it is first asked for."""
+    """When an evictable file is fetched into the cache: during the load, shortly after it, or on first access."""
 
     SYNC = "sync"
     ASYNC = "async"
@@ -102,29 +107,29 @@ WARMUP_DEFAULTS: Final = {
     "warmup.vectorField": Warmup.DISABLE,
     "warmup.vectorIndex": Warmup.SYNC,
 }
-"""By the collection's property. A field or an index may say otherwise of itself."""
+"""Default policy per collection property. A field or index can override it with its own `warmup` parameter."""
 
 
 def warmup_of(own: Mapping[str, str], key: str, collection: Mapping[str, str]) -> Warmup:
-    """What a field or an index with these parameters says, or its collection under that key."""
+    """Return the warmup policy from a field's or index's parameters, falling back to the collection property `key`."""
     said = own.get(WARMUP) or collection.get(key) or ""
     return Warmup(said.lower()) if is_warmup(said) else WARMUP_DEFAULTS[key]
 
 
 def is_warmup(text: str) -> bool:
-    """Whether this can be said."""
+    """Return whether `text` names a warmup policy."""
     return text.lower() in list(Warmup)
 
 
 class CastPath(msgspec.Struct, frozen=True):
-    """A path in a JSON field whose strings are compared as the numbers that they spell."""
+    """A path in a JSON field whose numeric strings are compared as numbers."""
 
     field_id: int
     path: tuple[str | int, ...]
 
 
 class IndexDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`params` holds every user parameter as given (strings), `index_type` and `metric_type` included."""
+    """An index on a field. `params` holds all user parameters as strings, including `index_type` and `metric_type`."""
 
     index_id: int
     name: str
@@ -134,34 +139,34 @@ class IndexDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def path(self) -> tuple[str, ...]:
-        """What of the field is indexed; see `path_in`."""
+        """The indexed path; see `path_in`."""
         return path_in(self.params, self.field_name)
 
     @property
     def steps(self) -> tuple[str | int, ...]:
-        """The same as keys and positions, the name first."""
+        """The indexed path as its name, keys and array indexes."""
         return parse_steps(self.params[JSON_PATH]) if JSON_PATH in self.params else (self.field_name,)
 
     def document_path(self, field: FieldSchema) -> tuple[str | int, ...]:
-        """Where in the documents of its JSON field the index looks."""
+        """Return the indexed path relative to the documents of the JSON field."""
         return self.steps[1:] if self.steps[0] == field.name or not field.is_dynamic else self.steps
 
     @property
     def casts_texts(self) -> bool:
-        """Whether it makes numbers of strings that spell them."""
+        """Whether the index casts numeric strings to numbers."""
         return CAST_FUNCTION in self.params
 
     @property
     def index_type(self) -> str:
-        """As the user named it; AUTOINDEX where nothing was named."""
+        """The index type as the user named it; AUTOINDEX by default."""
         return self.params.get("index_type", "AUTOINDEX")
 
     @property
     def is_mapped(self) -> bool:
-        """Whether its files are mapped, and so shared and given back when memory is short; `mmap.enabled` says."""
+        """Whether its files are memory-mapped (`mmap.enabled`), and so shared and reclaimable under memory pressure."""
         return is_mapped(self.params)
 
     @property
     def metric_type(self) -> str:
-        """Empty for scalar indexes."""
+        """The metric name; empty for scalar indexes."""
         return self.params.get("metric_type", "")

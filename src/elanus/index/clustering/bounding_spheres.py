@@ -1,13 +1,13 @@
-"""Balls that hold the vectors of a segment, and the best score that a query can have in each.
+"""Bounding spheres of a segment's vectors, and the best score that a query can reach in each.
 
-A segment's vectors are divided by k-means, and each part gets a ball: its centre, the distance of its farthest vector
-(for L2 and inner product), and the widest angle at which one of them stands (for cosine). By the triangle inequality no
-vector of the part is nearer to a query than the query is to the ball. So a ball can prove that a segment holds nothing
-that a search would want; it never says that there is something.
+k-means splits a segment's vectors into clusters. Each cluster gets a sphere (a "ball"): its centre, the distance to its
+farthest vector (for L2 and inner product), and the widest angle to any of its vectors (for cosine). By the triangle
+inequality, no vector of the cluster is nearer to a query than the sphere is. So the spheres can prove that a segment
+has no hit for a search, but never that it has one.
 
-A centre is rounded to a byte for each number, and the ball drawn around what is left of it: its place does not have to
-be right, only its size. Sizes and scores allow for the rounding of float32 (the bound that `exact` names), so that what
-an index reports is never better than what the ball allows.
+Each centre is quantized to one byte per dimension and the sphere is computed around the quantized centre: only the
+radius has to be right, not the centre. Radii and scores allow for float32 rounding (the bound stated in
+`scan.brute_force`), so an index never reports a better score than the sphere permits.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ Doubles = npt.NDArray[np.float64]
 
 BALLS_MAX: Final = 16
 CODE_BYTES_MAX: Final = 8 * KIB
-"""Of all centres of a segment: they stand in the manifest, which is written at every flush."""
+"""Size limit for all centres of a segment. They are stored in the manifest, which is written at every flush."""
 SAMPLE_ROWS: Final = 256
-"""For each ball, k-means looks at so many vectors."""
+"""Training vectors per sphere for k-means."""
 ROUNDS: Final = 10
 SEED: Final = 1234
 SHORT: Final = 1e-15
-"""Of vectors that short, float32 does not hold the square: their angles are not looked at."""
+"""Below this norm the square underflows in float32, so the vector's angle is treated as unknown."""
 ANYWHERE: Final = (1e200, -1.0)
-"""Radius and cosine of a ball that holds whatever there is."""
+"""The radius and cosine of a sphere that contains every vector."""
 
 
 def region_of(vectors: Vectors) -> Region:
-    """The balls of these vectors; none where there are no vectors."""
+    """Compute the bounding spheres of these vectors; the region is empty if there are none."""
     count = min(BALLS_MAX, max(1, CODE_BYTES_MAX // vectors.dimension), len(vectors))
     if not count:
         return Region()
@@ -66,13 +66,13 @@ def region_of(vectors: Vectors) -> Region:
 
 
 def centres_of(region: Region) -> Floats:
-    """The centres of its balls, (balls, dim)."""
+    """Return the sphere centres, with shape (balls, dim)."""
     codes = np.frombuffer(region.codes, np.int8).reshape(len(region.scales), -1)
     return _decoded(codes, np.array(region.scales, np.float32))
 
 
 def nearest_centres(vectors: Vectors, centres: Floats) -> Rows:
-    """For each vector the place of the centre nearest to it."""
+    """Return the index of the nearest centre for each vector."""
     halves = np.einsum("ij,ij->i", centres, centres) / 2
     transposed = np.ascontiguousarray(centres.T)
     found = np.empty(len(vectors), np.int64)
@@ -86,7 +86,7 @@ def _decoded(codes: npt.NDArray[np.int8], scales: Floats) -> Floats:
 
 
 def _means(vectors: Vectors, count: int) -> Floats:
-    """The centres of so many parts, by a sample."""
+    """Return `count` k-means centres, trained on a sample."""
     rows = np.linspace(0, len(vectors) - 1, min(len(vectors), count * SAMPLE_ROWS)).astype(np.int64)
     sample = vectors.take(rows)
     if len(sample) <= count:
@@ -97,7 +97,7 @@ def _means(vectors: Vectors, count: int) -> Floats:
 
 
 def _sizes(vectors: Vectors, centres: Floats) -> tuple[Doubles, Doubles, Rows]:
-    """Of the balls around these centres: radii, least cosines, and how many vectors each holds."""
+    """Return the radius, minimum cosine and vector count of the sphere around each centre."""
     owners = nearest_centres(vectors, centres)
     directions = normalised(centres)
     squares, cosines = np.zeros(len(centres)), np.ones(len(centres))
@@ -119,14 +119,13 @@ def _spans(vectors: Vectors) -> Sequence[tuple[int, int]]:
 
 
 def _slack(dimension: int) -> float:
-    """What rounding may add to or take from a sum of so many products, as a share of their size; more than twice over,
-    for both sides of a comparison."""
+    """Return the relative error bound of a dot product, more than doubled to cover both sides of a comparison."""
     return 4 * (dimension + 4) * UNIT_ROUNDOFF
 
 
 @dataclass(frozen=True)
 class Balls:
-    """Those of several segments, one segment after the other. `starts`: where each begins; every one has some."""
+    """The concatenated spheres of several segments. `starts` is each segment's offset; every segment has a sphere."""
 
     centres: Floats
     radii: Doubles
@@ -135,7 +134,7 @@ class Balls:
 
     @classmethod
     def of(cls, regions: Sequence[Region]) -> Balls:
-        """Of segments that all hold vectors."""
+        """Combine the regions of segments, none of which may be empty."""
         return cls(
             np.concatenate([centres_of(region) for region in regions]),
             np.concatenate([region.radii for region in regions]),
@@ -149,12 +148,14 @@ class Balls:
 
     @cached_property
     def _lengths(self) -> Doubles:
-        """Of the centres, (balls, 1)."""
+        """The norms of the centres, with shape (balls, 1)."""
         return _lengths_of(self.centres)[:, None]
 
     def scores(self, queries: Floats, metric: Metric) -> tuple[Doubles, Doubles]:
-        """For each segment and query (segments, q) the score of the nearest centre, roughly, and a bound: no vector of
-        the segment has a better score. L2, IP and COSINE."""
+        """Return the nearest centre's approximate score, and a bound that no vector in the segment can beat.
+
+        Both have shape (segments, q). Supports L2, IP and COSINE.
+        """
         slack, radii = _slack(self.centres.shape[1]), self.radii[:, None]
         if metric is Metric.COSINE:
             cosines = (self._directions @ normalised(queries).T).astype(np.float64)
@@ -170,7 +171,7 @@ class Balls:
         return self._best(squares, metric), self._best(distances**2 * (1 - slack), metric)
 
     def _best(self, scores: Doubles, metric: Metric) -> Doubles:
-        """Of all balls of each segment."""
+        """Reduce per-sphere scores to the best of each segment."""
         reduce = np.maximum if metric.larger_is_better else np.minimum
         return np.asarray(reduce.reduceat(scores, self.starts, axis=0))
 

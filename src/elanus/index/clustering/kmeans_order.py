@@ -1,9 +1,9 @@
-"""Puts vectors into an order in which neighbours lie near one another, so that they can be dealt out as numbers are.
+"""Orders vectors so that neighbours are adjacent, which lets them be range-partitioned like numbers.
 
-The space is divided into cells, each around one centre. The centres are those of the balls that segments have already
-(`balls`), so that no vector has to be read for it. They are put in a row by and by: the direction in which they differ
-most is found, those on one side come first, and each part is divided likewise. A run of the row is then a connected
-part of the space, more or less, and a segment that holds a run of it has few balls far from one another.
+The space is divided into cells, each around one centre. The centres come from the segments' existing spheres
+(`bounding_spheres`), so no vectors have to be read. They are ordered by recursive bisection: find the direction of
+greatest variance, put the centres on one side first, and split each half the same way. A contiguous run of cells is
+then a roughly connected region, so a segment that holds one has few spheres that are far apart.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from elanus.index.vectors import Vectors
 from elanus.model.segment import Cells, Region
 
 CELLS_MAX: Final = 1024
-"""Each vector that is dealt out is compared with every centre."""
+"""Bounds the cost of partitioning, which compares each vector with every centre."""
 LEAST_SHARE: Final = 0.25
 TURNS: Final = 8
-"""Steps by which a direction is found; it need not be the best."""
+"""Power iterations to find a split direction, which does not have to be optimal."""
 
 
 def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
-    """Cells for the vectors of segments with these regions."""
+    """Compute the ordered cells for segments with these regions."""
     centres = np.concatenate([np.empty((0, dimension), np.float32), *map(centres_of, filter(_has_balls, regions))])
     if not len(centres):
         centres = np.zeros((1, dimension), np.float32)
@@ -42,7 +42,7 @@ def cells_of(regions: Sequence[Region], dimension: int, order_id: int) -> Cells:
 
 
 def cell_numbers(cells: Cells, vectors: Vectors) -> Rows:
-    """The cell of each vector."""
+    """Return the cell of each vector."""
     return nearest_centres(vectors, np.frombuffer(cells.centres, np.float32).reshape(-1, cells.dimension))
 
 
@@ -51,7 +51,7 @@ def _has_balls(region: Region) -> bool:
 
 
 def _in_a_row(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
-    """Their places, neighbours beside one another."""
+    """Return a permutation of the centres in which neighbours are adjacent."""
     done: list[Rows] = []
     left = [np.arange(len(centres))]
     while left:
@@ -67,8 +67,7 @@ def _in_a_row(centres: Floats, counts: npt.NDArray[np.float64]) -> Rows:
 
 
 def _divided(places: Rows, centres: Floats, counts: npt.NDArray[np.float64]) -> tuple[Rows, Rows]:
-    """Two parts on two sides of a plane, which lies where the gap is widest that leaves each at least a quarter of the
-    vectors."""
+    """Split the centres by a hyperplane at the widest gap that leaves each side at least a quarter of the vectors."""
     weights = counts[places] / counts[places].sum()
     away = centres[places] - weights @ centres[places]
     direction = away[np.einsum("ij,ij->i", away, away).argmax()]

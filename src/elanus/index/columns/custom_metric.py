@@ -1,8 +1,8 @@
-"""Columns as some metrics take them: MinHash signatures (`signatures`), and dense vectors under a metric of another
-package, which are scored query by query, block by block, exactly.
+"""Adapts a column to metrics with their own scoring: MHJACCARD (see `minhash`) and plug-in metrics.
 
-To the planner they are a column like binary and sparse ones (`scored`), so that masks, ranges, ties and padding are the
-same as everywhere, and so is an index of another package that declares the metric: what it finds is scored here.
+Dense vectors under a plug-in metric are scored exactly, one query and one block at a time. The planner treats them like
+binary and sparse columns (`whole_query_scan`), so masks, ranges, ties and padding behave as usual. The candidates of a
+plug-in index that declares the metric are also scored here.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from elanus.model.metrics import MetricExtension
 from elanus.model.types import Metric
 
 BLOCK_FLOATS: Final = 1 << 18
-"""Numbers handed to a metric at once: what it makes of them on its way stays in the cache."""
+"""Floats passed to a metric per call, few enough that its intermediate arrays stay in the CPU cache."""
 _NO_PARAMS: Final[SearchParams] = {}
 
 
 def as_compared(
     vectors: Vectors | ScoredVectors, metric: Metric, params: SearchParams = _NO_PARAMS
 ) -> Vectors | ScoredVectors:
-    """The column as a search by that metric and with these parameters takes it."""
+    """Return the column wrapped as needed for a search with this metric and these parameters."""
     if metric is Metric.MHJACCARD and isinstance(vectors, BinaryVectors):
         return Signatures.of(vectors.values, params)
     extension = metric.extension
@@ -38,7 +38,7 @@ def as_compared(
 
 @dataclass(frozen=True)
 class ComparedVectors:
-    """See `scored.ScoredVectors`."""
+    """Dense vectors scored by a plug-in metric. Implements `whole_query_scan.ScoredVectors`."""
 
     vectors: Vectors
     extension: MetricExtension
@@ -47,12 +47,12 @@ class ComparedVectors:
         return len(self.vectors)
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """Of all rows, widening included."""
+        """Estimate the microseconds to score all rows, including the conversion to float32."""
         float_ns = self.extension.float_ns + self.vectors.widening_ns
         return len(queries) * len(self.vectors) * self.vectors.dimension * float_ns / 1000
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """Every one of the rows has a score. MetricError if the metric fails."""
+        """Score every requested row. Raises MetricError if the metric fails."""
         chosen = np.arange(len(self.vectors)) if rows is None else rows
         step = max(1, BLOCK_FLOATS // max(1, self.vectors.dimension))
         scores = np.empty(len(chosen), np.float32)

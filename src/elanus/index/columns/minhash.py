@@ -1,9 +1,9 @@
-"""MinHash signatures: binary vectors that are numbers of 8, 16, 32 or 64 bits, one after the other.
+"""MinHash signatures: binary vectors interpreted as sequences of 8-, 16-, 32- or 64-bit hash values.
 
-MHJACCARD is the share of places at which two signatures hold the same number. It estimates how far two sets overlap,
-|a and b| / |a or b|. A signature falls into bands of equally many numbers, and two that have a whole band in common are
-likely near duplicates (Leskovec, Rajaraman and Ullman, Mining of Massive Datasets, 3.4). A search through MINHASH_LSH
-finds such rows alone, unless it asks for the nearest ones whatever they share.
+MHJACCARD is the fraction of positions at which two signatures have the same value. It estimates the Jaccard similarity
+of two sets, |a and b| / |a or b|. A signature is divided into equal bands, and two signatures that share a whole band
+are likely near-duplicates (Leskovec, Rajaraman and Ullman, Mining of Massive Datasets, 3.4). A MINHASH_LSH search
+returns only such rows, unless it asks for the nearest rows regardless of bands.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from elanus.model.types import Metric
 Numbers: TypeAlias = npt.NDArray[np.unsignedinteger[Any]]
 
 FUNCTION_BITS: Final = 32
-"""Of the numbers that the function MinHash makes."""
+"""The width of the hash values that the MinHash function produces."""
 BITS: Final = ChoiceParameter(
     "mh_element_bit_width",
     ("8", "16", "32", "64"),
@@ -34,22 +34,22 @@ BITS: Final = ChoiceParameter(
 )
 BANDS: Final = IntegerParameter("mh_lsh_band", 1, INT32_MAX, 1)
 RANKS_ALL: Final = FlagParameter("mh_search_with_jaccard", False)
-"""Whether a search wants the nearest rows whatever they share with the query."""
+"""Whether a search ranks all rows, including those that share no band with the query."""
 LSH: Final = "MINHASH_LSH"
 BLOCK_BYTES: Final = 1 << 20
 NUMBER_NS: Final = 0.8
 ROW_NS: Final = 2.0
-"""Cost of one query for each number and row that it is compared with. Measured at 100k rows of 128 numbers."""
+"""Cost of one query per hash value and per row compared, measured on 100k rows of 128 values."""
 
 
 def number_bits(params: Mapping[str, str], field: FieldSchema) -> int:
-    """How wide the numbers of the field are, by an index definition of it."""
+    """Return the bit width of the field's hash values according to an index definition."""
     default = str(FUNCTION_BITS) if field.holds_signatures else BITS.default or ""
     return int(BITS.parse(params.get(BITS.name, default)))
 
 
 def check_signatures(params: Mapping[str, str], field: FieldSchema) -> None:
-    """Raise `IndexParameterError` unless the field's vectors are signatures as the definition describes them."""
+    """Raise `IndexParameterError` unless the definition's bit width and band count fit the field."""
     bits = number_bits(params, field)
     if field.holds_signatures and bits != FUNCTION_BITS:
         raise IndexParameterError(
@@ -63,43 +63,44 @@ def check_signatures(params: Mapping[str, str], field: FieldSchema) -> None:
 
 
 def search_params(params: Mapping[str, str], field: FieldSchema, asked: SearchParams) -> dict[str, int]:
-    """What a search must say of the signatures, by the definition of its index and the parameters that it came with."""
+    """Return the bit width and band count for a search, from the index definition and the search's parameters."""
     by_bands = params.get("index_type") == LSH and not asked.get(RANKS_ALL.name)
     return {BITS.name: number_bits(params, field), BANDS.name: int(params.get(BANDS.name, 1)) if by_bands else 0}
 
 
 def numbers_of(vectors: Bytes, bits: int) -> Numbers:
-    """The numbers (n, places) of vectors; a view."""
+    """View the vectors as hash values, with shape (n, positions)."""
     return vectors.view(f"u{bits // 8}")
 
 
 def share_of(equal_counts: npt.NDArray[Any], place_count: int) -> Floats:
-    """The score of rows that have so many numbers in common with the query."""
+    """Convert counts of matching hash values to MHJACCARD scores."""
     return np.asarray(equal_counts / np.float32(place_count), np.float32)
 
 
 @dataclass(frozen=True)
 class Signatures:
-    """A column of signatures as one search scores it; see `scored.ScoredVectors`. `band_count` 0: every row is a hit,
-    else those that share a whole band with the query."""
+    """A column of signatures, set up for one search. Implements `whole_query_scan.ScoredVectors`.
+
+    If `band_count` is 0 every row is a hit; otherwise only rows that share a whole band with the query are.
+    """
 
     numbers: Numbers
     band_count: int
 
     @classmethod
     def of(cls, vectors: Bytes, params: SearchParams) -> Signatures:
-        """With what `search_params` said."""
+        """Wrap `vectors` using the result of `search_params`."""
         return cls(numbers_of(vectors, _whole(params, BITS)), _whole(params, BANDS))
 
     def __len__(self) -> int:
         return len(self.numbers)
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """See the constants."""
         return len(queries) * (self.numbers.size * NUMBER_NS + len(self) * ROW_NS) / 1000
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """Block by block, so that what is compared stays in the cache."""
+        """Score the rows in blocks that fit in the CPU cache."""
         asked = query.view(self.numbers.dtype)
         chosen = np.arange(len(self)) if rows is None else rows
         equal_counts = np.empty(len(chosen), np.uint16)

@@ -1,12 +1,12 @@
-"""Sparse vectors: few entries (dimension, weight) of a huge space, compared by inner product, exactly.
+"""Exact inner product search over sparse vectors: a few (dimension, weight) entries in a huge space.
 
-A row is the bytes of its entries, a uint32 dimension and a float32 weight each, dimensions ascending. Without an index
-a search looks for its dimensions among all entries of the column; `sparse_index` has postings. Rows that share no
-dimension with the query are no hits. Weights are summed in float64 in the order of dimensions and rounded once, so that
-both ways give the same scores.
+A row is the bytes of its entries, each a uint32 dimension and a float32 weight, in ascending dimension order. Without
+an index a search scans all entries of the column; `inverted_index.sparse_index` uses postings instead. Rows that share
+no dimension with the query are not hits. Products are summed in float64 in dimension order and rounded once, so both
+paths give identical scores.
 
-Queries travel as one uint32 array (q, 2 m) of entries in the same layout, padded with the dimension `PADDING`, which no
-vector can have.
+Queries are passed as one uint32 array (q, 2 m) of entries in the same layout, padded with the dimension `PADDING`,
+which no vector can have.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ENTRY_BYTES: Final = 8
 PADDING: Final = (1 << 32) - 1
 ROW_NS: Final = 4.0
 SCANNED_NS: Final = 10.0
-"""Cost of one query for each row and for each entry. Measured at 100k rows of 50 entries."""
+"""Cost of one query per row and per entry, measured on 100k rows of 50 entries."""
 _SIEVE_BITS: Final = 1 << 16
 
 Dimensions = npt.NDArray[np.uint32]
@@ -38,15 +38,17 @@ Sums = npt.NDArray[np.float64]
 
 
 class FoundEntries(NamedTuple):
-    """Entries of a column whose dimension was asked for, row after row: the row of each, the place of its dimension
-    among those asked for, and its weight."""
+    """The column entries that match a query's dimensions, in row order.
+
+    Each has its row, the index of its dimension within the query, and its weight.
+    """
 
     rows: Rows
     places: Rows
     weights: Floats
 
     def summed(self, products: Sums, row_count: int, rows: Rows | None) -> Scored:
-        """For each row that has such entries, and is among `rows` unless that is None, the sum of its products."""
+        """Sum `products` per row, for the matching rows that are in `rows` (None: all)."""
         touched = np.zeros(row_count, np.bool_)
         touched[self.rows] = True
         sums = np.bincount(self.rows, products, minlength=row_count)
@@ -55,7 +57,7 @@ class FoundEntries(NamedTuple):
 
 
 class Entries(NamedTuple):
-    """All entries of a column, row after row; row r owns [offsets[r], offsets[r + 1])."""
+    """All entries of a column in CSR form: row r owns [offsets[r], offsets[r + 1])."""
 
     dimensions: Dimensions
     weights: Floats
@@ -64,7 +66,7 @@ class Entries(NamedTuple):
 
 @dataclass(frozen=True)
 class SparseVectors:
-    """`values` is a large_binary array; null rows have no entries."""
+    """A column of sparse vectors. `values` is a large_binary array; null rows have no entries."""
 
     values: pa.Array
 
@@ -72,21 +74,20 @@ class SparseVectors:
         return len(self.values)
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """See `scored.ScoredVectors`."""
         rows_us = len(self) * ROW_NS * len(queries) / 1000
         entry_count = int(self._bounds[-1] - self._bounds[0]) // ENTRY_BYTES
         return rows_us + entry_count * SCANNED_NS * len(queries) / 1000
 
     @property
     def _bounds(self) -> Rows:
-        """Where each row's bytes start in the column's data, and where the last one's end, (n + 1,)."""
+        """The byte offsets of the rows in the column's data buffer, with shape (n + 1,)."""
         offsets = self.values.buffers()[1]
         if not len(self) or offsets is None:
             return np.zeros(len(self) + 1, np.int64)
         return np.frombuffer(offsets, np.int64, len(self.values) + 1, self.values.offset * 8)
 
     def read_entries(self) -> Entries:
-        """All entries, viewing the column, which may be mapped: copies of them would be as large as it is."""
+        """Return all entries as views of the column, which may be memory-mapped; a copy would double its size."""
         bounds, data = self._bounds, self.values.buffers()[2]
         if data is None or bounds[0] == bounds[-1]:
             return Entries(np.empty(0, np.uint32), np.empty(0, np.float32), np.zeros(len(self) + 1, np.int64))
@@ -98,7 +99,7 @@ class SparseVectors:
         return self.read_entries()
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """See `scored.ScoredVectors`; only rows that share a dimension with the query."""
+        """Score the rows that share a dimension with the query."""
         if metric is not Metric.IP:
             raise InvariantError(f"{metric} does not compare sparse vectors")
         dimensions, weights = query_terms(query)
@@ -106,11 +107,11 @@ class SparseVectors:
         return found.summed(found.weights.astype(np.float64) * weights[found.places], len(self), rows)
 
     def holders(self, dimensions: Dimensions) -> FoundEntries:
-        """All entries of these dimensions, which ascend."""
+        """Return all entries with these dimensions, which must be ascending."""
         entries = self._entries
         if not len(dimensions):
             return FoundEntries(np.empty(0, np.int64), np.empty(0, np.int64), np.empty(0, np.float32))
-        # The low bits of a dimension say for nearly all entries that the query does not have it.
+        # A filter on the low bits of the dimension rejects nearly all entries that the query lacks.
         sieve = np.zeros(_SIEVE_BITS, np.bool_)
         sieve[dimensions % _SIEVE_BITS] = True
         likely = np.flatnonzero(sieve[entries.dimensions.astype(np.uint16)])
@@ -129,7 +130,7 @@ class SparseVectors:
         return np.diff(sums[entries.offsets]).astype(np.float32)
 
     def dimensions_of(self, rows: Rows) -> Dimensions:
-        """The dimensions of all entries of these rows, row after row."""
+        """Return the dimensions of all entries of these rows, in row order."""
         entries = self._entries
         starts, counts = entries.offsets[rows], np.diff(entries.offsets)[rows]
         ends = np.cumsum(counts)
@@ -138,14 +139,14 @@ class SparseVectors:
 
 
 def query_terms(query: np.ndarray) -> tuple[Dimensions, Floats]:
-    """The dimensions and weights of one query, without its padding."""
+    """Return the dimensions and weights of one query, without padding."""
     pairs = query.view("<u4").reshape(-1, 2)
     pairs = pairs[pairs[:, 0] != PADDING]
     return pairs[:, 0], np.ascontiguousarray(pairs[:, 1]).view(np.float32)
 
 
 def packed_queries(queries: Sequence[bytes]) -> npt.NDArray[np.uint32]:
-    """Rows of entries as one padded array; every row's length is a multiple of `ENTRY_BYTES`."""
+    """Pack sparse queries into one padded array. Each query's length must be a multiple of `ENTRY_BYTES`."""
     width = max(map(len, queries), default=0)
     filler = np.array([PADDING, 0], "<u4").tobytes()
     joined = b"".join(query + filler * ((width - len(query)) // ENTRY_BYTES) for query in queries)

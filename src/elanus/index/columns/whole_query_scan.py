@@ -1,7 +1,7 @@
-"""Exact search over columns that score a whole query at once: binary and sparse vectors.
+"""Exact search over columns that score one query at a time, such as binary and sparse vectors.
 
-A column says what its scores are and which rows it can score at all; choosing the best, ranges and padding are the
-same for all of them and stand here. The loop is over queries, never over rows.
+Each column type computes its scores and decides which rows are hits at all. Top-k selection, range filtering and
+padding are shared and implemented here. The Python loop is over queries, never over rows.
 """
 
 from __future__ import annotations
@@ -19,30 +19,33 @@ CALL_US: Final = 30.0
 
 
 class Scored(NamedTuple):
-    """Rows, ascending, and the score of each."""
+    """Row numbers in ascending order, and the score of each."""
 
     rows: Rows
     scores: Floats
 
 
 class ScoredVectors(Protocol):
-    """A column of vectors, immutable."""
+    """An immutable vector column that can score a query."""
 
     def __len__(self) -> int: ...
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """Estimated microseconds on one core to score all rows for these queries."""
+        """Estimate the microseconds on one core to score all rows for these queries."""
         ...
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """The scores of one query with the given rows (None: all); rows that share nothing with it may be left out."""
+        """Score one query against `rows` (None: all). Rows that share nothing with the query may be omitted."""
         ...
 
 
 def search_scored(
     vectors: ScoredVectors, queries: np.ndarray, k: int, metric: Metric, mask: RowMask | None, params: SearchParams
 ) -> BestRows:
-    """The k best kept rows of every query, inside the range where `params` has a `radius`; padded as in `contract`."""
+    """Return each query's top k rows within the mask, and within range if `params` has a `radius`.
+
+    Results are padded as described in `contract`.
+    """
     answer = empty_answer(len(queries), k, metric)
     rows = None if mask is None else mask.rows
     if not len(vectors) or (rows is not None and not len(rows)):
@@ -60,7 +63,7 @@ def search_scored(
 def best_scored_among(
     vectors: ScoredVectors, queries: np.ndarray, k: int, metric: Metric, candidates: Rows
 ) -> BestRows:
-    """The k best of each query's candidates (q, anything), which are distinct but for the -1 that pad them."""
+    """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
     answer = empty_answer(len(queries), k, metric)
     for place, query in enumerate(queries):
         found = vectors.scored(query, metric, np.sort(candidates[place][candidates[place] >= 0]))
@@ -70,5 +73,5 @@ def best_scored_among(
 
 
 def scored_cost_us(vectors: ScoredVectors, queries: np.ndarray) -> float:
-    """Estimated microseconds of `search_scored` on one core."""
+    """Estimate the microseconds that `search_scored` takes on one core."""
     return CALL_US * len(queries) + vectors.cost_us(queries)

@@ -1,6 +1,5 @@
-"""Kernels of our own: loops that NumPy has no words for, compiled by numba where it is installed.
+"""Custom kernels: loops that NumPy cannot express efficiently, compiled by numba if it is installed.
 
-`kernel` decides how a kernel runs; `postings` holds those of sparse vectors, `distances`, `beam` and `vamana` those of
-the graph on disk. Each kernel has a reference in NumPy that gives the same answer, slower, and runs where numba is
-absent.
+`base.jit` decides how a kernel runs. `postings` has the sparse vector kernels; `beam` and `vamana` have those of
+DiskANN. Each kernel has a slower NumPy fallback with the same results, which runs if numba is absent.
 """

@@ -1,12 +1,12 @@
-"""One step of a beam search over a graph on disk, for several queries at once, and its reference in NumPy.
+"""One step of a batched beam search over an on-disk graph, and its NumPy fallback.
 
-A walk (Subramanya et al. 2019, "DiskANN", section 3) keeps for each query the `capacity` nearest nodes it knows of, by
-their product-quantised codes, nearest first, ties by node. A step takes the nodes that were just read from disk: each
-is scored exactly from its vector, and its neighbours that the walk has not met join the list. Then the first few nodes
-of the list that were not read are chosen to be read next; a query is done when there are none. Where all of them are in
-memory anyway, the query goes on at once.
+For each query, the search (Subramanya et al. 2019, "DiskANN", section 3) keeps a list of the `capacity` nearest nodes
+seen so far, ordered by PQ distance and then by node number. A step processes the nodes just read from disk: each is
+scored exactly from its vector, and its unvisited neighbours are added to the list. The first few unread nodes of the
+list are then chosen for the next read; a query is done when there are none. If all of them are cached in memory, the
+query continues immediately.
 
-A node's record, in words of four bytes: its vector, how many neighbours it has, and these.
+A node's record consists of four-byte words: its vector, its neighbour count, and its neighbours.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ CODE_VALUES: Final = 256
 
 
 class Asked(NamedTuple):
-    """`queries` (q, dim); `tables` (q, m, 256): what each code of each part adds to a distance; whether exact scores
-    are squared distances or else negative inner products."""
+    """The queries (q, dim) and their PQ distance tables (q, m, 256).
+
+    Exact scores are squared distances if `is_distance`, otherwise negated inner products.
+    """
 
     queries: Floats32
     tables: Floats32
@@ -31,8 +33,10 @@ class Asked(NamedTuple):
 
 
 class Placing(NamedTuple):
-    """Where nodes lie: `group_nodes` records of `record_words` in each group of `group_words`. Records have room for
-    `degree` neighbours."""
+    """The on-disk node layout: each group of `group_words` holds `group_nodes` records of `record_words`.
+
+    A record has space for `degree` neighbours.
+    """
 
     group_nodes: int
     group_words: int
@@ -41,8 +45,11 @@ class Placing(NamedTuple):
 
 
 class Records(NamedTuple):
-    """The words just read, as floats and as integers, and where each record of the frontier begins in them, (q, beam).
-    Nodes below `kept_count` are not read: their words are always in memory, likewise, and lie as `placing` says."""
+    """The words just read, viewed as floats and as integers, and each frontier record's offset in them (q, beam).
+
+    Nodes below `kept_count` are never read: they are cached in `kept_floats` and `kept_integers`, laid out by
+    `placing`.
+    """
 
     floats: Floats32
     integers: Ints32
@@ -54,9 +61,13 @@ class Records(NamedTuple):
 
 
 class Walk(NamedTuple):
-    """The state of q walks, changed in place. Nearest known: `nodes`, `distances`, `is_read` (q, capacity), `counts`.
-    `met` (q, n) is 1 for each node it knew. `found`, `scores` (q, limit) and `found_counts`: nodes read and their
-    exact scores, smaller is better. `frontier` (q, beam) and `frontier_counts`: what to read next."""
+    """The state of q beam searches, updated in place.
+
+    - `nodes`, `distances`, `is_read` (q, capacity) and `counts`: the candidate lists.
+    - `met` (q, n): 1 for each visited node.
+    - `found`, `scores` (q, limit) and `found_counts`: the nodes read and their exact scores; smaller is better.
+    - `frontier` (q, beam) and `frontier_counts`: the nodes to read next.
+    """
 
     nodes: Ints32
     distances: Floats32
@@ -71,7 +82,7 @@ class Walk(NamedTuple):
 
 
 def begun(query_count: int, row_count: int, capacity: int, beam: int) -> Walk:
-    """Walks that have met node 0, the entry, and are about to read it."""
+    """Create searches that have visited the entry point, node 0, and are about to read it."""
     limit = 2 * capacity + 4 * beam
     walk = Walk(
         nodes=np.zeros((query_count, capacity), np.int32),
@@ -90,7 +101,7 @@ def begun(query_count: int, row_count: int, capacity: int, beam: int) -> Walk:
 
 
 def step_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int:
-    """The reference: all that was read at once, then all that is in memory, as long as queries find nothing else."""
+    """NumPy fallback of `step`: process all nodes read, then continue while the frontiers are cached in memory."""
     ready = np.flatnonzero(walk.frontier_counts)
     while len(ready):
         _advance_numpy(codes, asked, records, walk, ready)
@@ -101,7 +112,7 @@ def step_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int
 
 
 def _advance_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk, ready: Ints64) -> None:
-    """Let these queries take in their frontiers and choose the next ones."""
+    """Process the frontiers of the `ready` queries and choose their next ones."""
     lines, places = np.nonzero(np.arange(walk.frontier.shape[1]) < walk.frontier_counts[ready, None])
     owners, around = _score_numpy(asked, records, walk, ready[lines], places)
     walk.found_counts[ready] += walk.frontier_counts[ready]
@@ -121,7 +132,7 @@ def _advance_numpy(codes: Uints8, asked: Asked, records: Records, walk: Walk, re
 
 
 def _score_numpy(asked: Asked, records: Records, walk: Walk, queries: Ints64, places: Ints64) -> tuple[Ints64, Ints64]:
-    """Score the frontier; all its neighbours, and whose they are."""
+    """Score the frontier nodes. Return the query of each of their neighbours, and the neighbours."""
     dimension, placing = asked.queries.shape[1], records.placing
     nodes = walk.frontier[queries, places].astype(np.int64)
     columns = np.arange(dimension + 1 + placing.degree)
@@ -147,7 +158,7 @@ def _score_numpy(asked: Asked, records: Records, walk: Walk, queries: Ints64, pl
 
 
 def _join_numpy(walk: Walk, query: int, fresh: Ints32, distances: Floats32) -> None:
-    """Let nodes that a query has not met before join its list."""
+    """Merge newly visited nodes into a query's candidate list."""
     known, capacity = walk.counts[query], walk.nodes.shape[1]
     if known == capacity:
         near = distances <= walk.distances[query, -1]
@@ -195,7 +206,7 @@ def _exact_score(query: Floats32, words: Floats32, start: int, is_distance: bool
 
 @part
 def _insert(walk: Walk, query: int, node: int, distance: np.float32) -> None:
-    """Into the query's list, in order; the last one leaves a full list."""
+    """Insert a node into the query's sorted candidate list, dropping the last entry if it is full."""
     nodes, distances, is_read = walk.nodes[query], walk.distances[query], walk.is_read[query]
     count = walk.counts[query]
     if count == len(nodes):
@@ -229,7 +240,7 @@ def _choose_next(walk: Walk, query: int) -> int:
 
 @part
 def _is_kept(walk: Walk, query: int, kept_count: int) -> bool:
-    """Whether all that the query wants next is in memory."""
+    """Return whether the query's whole frontier is cached in memory."""
     is_kept = True
     for place in range(walk.frontier_counts[query]):
         is_kept &= walk.frontier[query, place] < kept_count
@@ -243,7 +254,7 @@ def _kept_start(node: int, placing: Placing) -> int:
 
 @kernel(step_numpy)
 def step(codes: Uints8, asked: Asked, records: Records, walk: Walk) -> int:
-    """See the module's head; `codes` (n, m). Returns how many nodes are to be read next, by all queries together."""
+    """Advance all searches by one step, using PQ `codes` (n, m). Return the total number of nodes to read next."""
     dimension = asked.queries.shape[1]
     wanted = 0
     for query in range(len(walk.counts)):

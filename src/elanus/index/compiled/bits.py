@@ -1,4 +1,4 @@
-"""Nearest rows of binary vectors in lists: every query reads the lists of its nearest centroids, bit by bit."""
+"""The binary IVF search kernel: each query scans the lists of its nearest centroids."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from elanus.index.compiled.heap import order, push
 
 
 class BitLists(NamedTuple):
-    """Vectors in the order of their lists: list i has [offsets[i], offsets[i + 1]) of `rows` and `vectors`. A vector is
-    a line of words, uint64, or uint8 where it is no whole number of these."""
+    """Binary vectors grouped by IVF list: list i owns [offsets[i], offsets[i + 1]) of `rows` and `vectors`.
+
+    A vector is a row of uint64 words, or of uint8 if its size is not a multiple of eight bytes.
+    """
 
     centroids: Uints64
     offsets: Ints64
@@ -22,8 +24,10 @@ class BitLists(NamedTuple):
 
 
 class BitsWanted(NamedTuple):
-    """The best `k` rows of the `list_count` nearest lists, by JACCARD or else by HAMMING; `keep` says which rows count,
-    1 or 0 each; empty: all."""
+    """Search options: the top `k` rows of the `list_count` nearest lists, by JACCARD or else HAMMING.
+
+    `keep` is a 0/1 row mask; empty means all rows.
+    """
 
     k: int
     list_count: int
@@ -32,11 +36,11 @@ class BitsWanted(NamedTuple):
 
 
 Nearest = tuple[Floats32, Ints32, Ints64]
-"""Negated distances and rows (q, k), best first, and how many each query has."""
+"""Negated distances and rows (q, k), best first, and the number of hits per query."""
 
 
 def nearest_bits_numpy(lists: BitLists, queries: Uints64, wanted: BitsWanted) -> Nearest:
-    """The reference: whole columns at a time."""
+    """NumPy fallback of `nearest_bits`."""
     scores = np.empty((len(queries), wanted.k), np.float32)
     rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)
     for place, query in enumerate(queries):
@@ -64,7 +68,7 @@ def _closeness(vectors: Uints64, query: Uints64, is_jaccard: bool) -> Floats32:
 
 @part
 def _bit_count(word: np.uint64) -> np.uint64:
-    """Bits that are set; compilers know this as one instruction."""
+    """Count the set bits. Compilers turn this pattern into one popcount instruction."""
     word = word - ((word >> np.uint64(1)) & np.uint64(0x5555555555555555))
     word = (word & np.uint64(0x3333333333333333)) + ((word >> np.uint64(2)) & np.uint64(0x3333333333333333))
     word = (word + (word >> np.uint64(4))) & np.uint64(0x0F0F0F0F0F0F0F0F)
@@ -73,7 +77,7 @@ def _bit_count(word: np.uint64) -> np.uint64:
 
 @part
 def _near(vector: Uints64, query: Uints64, is_jaccard: bool) -> float:
-    """The negated distance of two vectors."""
+    """Return the negated distance between two vectors."""
     differing, either = np.uint64(0), np.uint64(0)
     for at in range(len(query)):
         differing += _bit_count(np.uint64(vector[at] ^ query[at]))
@@ -86,7 +90,7 @@ def _near(vector: Uints64, query: Uints64, is_jaccard: bool) -> float:
 
 @kernel(nearest_bits_numpy)
 def nearest_bits(lists: BitLists, queries: Uints64, wanted: BitsWanted) -> Nearest:
-    """See the module's head."""
+    """Return the top k rows of each query from its nearest lists."""
     scores = np.empty((len(queries), wanted.k), np.float32)
     rows, counts = np.empty((len(queries), wanted.k), np.int32), np.zeros(len(queries), np.int64)
     list_scores, nearest = np.empty(wanted.list_count, np.float32), np.empty(wanted.list_count, np.int32)

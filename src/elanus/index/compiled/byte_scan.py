@@ -1,4 +1,4 @@
-"""One query against byte codes of all rows: inner products, or squared distances in steps of the codes."""
+"""Scores one query against the SQ8 codes of all rows: inner products, or squared distances in quantization steps."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from elanus.base.array_types import Floats32, Uints8
 from elanus.base.jit import kernel
 
 BLOCK_CODES: Final = 1 << 18
-"""Codes that the reference widens at once."""
+"""Codes that the NumPy fallback converts to float32 at a time."""
 
 
 def scan_codes_numpy(codes: Uints8, query: Floats32, is_distance: bool) -> Floats32:
-    """The reference: block by block as floats."""
+    """NumPy fallback of `scan_codes`, converting one block at a time to floats."""
     out = np.empty(len(codes), np.float32)
     step = max(1, BLOCK_CODES // max(1, codes.shape[1]))
     for start in range(0, len(codes), step):
@@ -29,7 +29,7 @@ def scan_codes_numpy(codes: Uints8, query: Floats32, is_distance: bool) -> Float
 
 @kernel(scan_codes_numpy)
 def scan_codes(codes: Uints8, query: Floats32, is_distance: bool) -> Floats32:
-    """`codes` (n, dim), `query` (dim,); one number for each row."""
+    """Return one score per row of `codes` (n, dim) for `query` (dim,)."""
     out = np.empty(len(codes), np.float32)
     for row in range(len(codes)):
         total = np.float32(0)

@@ -1,4 +1,4 @@
-"""A bounded heap of rows with scores, larger ones better, equal ones by row: what kernels keep the best in."""
+"""A bounded top-k heap for kernels. A larger score is better, and the lower row wins a tie."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ def _is_worse(score: float, row: int, other_score: float, other_row: int) -> boo
 
 @part
 def _sink(scores: Floats32, rows: Ints32, count: int, score: float, row: int) -> None:
-    """Put a row in the place of the first of `count`, and the heap in order again."""
+    """Replace the root of a heap of `count` entries, and sift down."""
     at = 0
     while True:
         child = 2 * at + 1
@@ -30,8 +30,10 @@ def _sink(scores: Floats32, rows: Ints32, count: int, score: float, row: int) ->
 
 @part
 def push(scores: Floats32, rows: Ints32, count: int, score: float, row: int) -> int:
-    """Put a row into a heap of `count` rows whose first is the worst; a full heap loses the worse of that and the new
-    one. Returns the new count."""
+    """Push a row onto a heap of `count` entries whose root is the worst, and return the new count.
+
+    A full heap drops the worse of its root and the new row.
+    """
     capacity = len(scores)
     if count < capacity:
         at = count
@@ -51,7 +53,7 @@ def push(scores: Floats32, rows: Ints32, count: int, score: float, row: int) -> 
 
 @part
 def order(scores: Floats32, rows: Ints32, count: int) -> None:
-    """Turn a heap of `count` rows into a list, best first."""
+    """Sort a heap of `count` entries in place, best first."""
     for last in range(count - 1, 0, -1):
         score, row = scores[last], rows[last]
         scores[last], rows[last] = scores[0], rows[0]

@@ -1,27 +1,29 @@
-"""Best rows of a sparse query over postings: MaxScore by windows of rows, and its reference in NumPy.
+"""Top-k search of a sparse query over posting lists: windowed MaxScore, and its NumPy fallback.
 
-Every term (a dimension of the query) has a list of rows, ascending, each with a weight; a row's score is the sum over
-terms of query weight times row weight. A list is cut into blocks of `BLOCK` postings whose largest weight is known.
+Each term (a dimension of the query) has a posting list of ascending rows with weights. A row's score is the sum over
+terms of query weight times row weight. A list is divided into blocks of `BLOCK` postings whose maximum weight is
+stored.
 
-MaxScore (Turtle, Flood 1995, "Query evaluation: strategies and optimizations"), with bounds that hold for a window of
-rows (Ding, Suel 2011, "Faster top-k document retrieval using block-max indexes", section 6): within each window terms
-are ordered by the most they can add to a score. Those whose bounds together do not beat the k-th best score so far are
-*not essential*: no row gets among the best by them alone. Lists of essential terms are added up row by row into an
-array that fits the cache; only rows whose sum, with all that the other terms can add, beats the k-th best stay in the
-race. The other lists follow one by one, the strongest first, and after each the rows that cannot win any more leave.
+The algorithm is MaxScore (Turtle, Flood 1995, "Query evaluation: strategies and optimizations") with bounds per window
+of rows (Ding, Suel 2011, "Faster top-k document retrieval using block-max indexes", section 6). In each window, terms
+are ordered by their maximum contribution. Terms whose bounds together do not beat the current k-th best score are
+*non-essential*: they cannot put a row in the top k on their own. The essential lists are accumulated into an array that
+fits the CPU cache. A row remains a candidate only if its sum plus the bounds of the other terms beats the k-th best
+score. The other lists are then added one by one, strongest first, and after each the rows that can no longer win are
+dropped.
 
-Sums made that way are float32 and only choose. The score that is reported, and that decides, is summed in float64 over
-the terms and rounded once, as the reference does: both give the same bits, but for sums halfway between two float32,
-which compiled code may round the other way. Terms are bounded from above only if query weights and row weights are not
-negative; otherwise `prunes` is False and everything is added up.
+These float32 sums only select candidates. The reported score, which decides the ranking, is summed over the terms in
+float64 and rounded once, as in the fallback. Both give identical bits, except for sums halfway between two float32
+values, which compiled code may round the other way. The upper bounds hold only if no query or row weight is negative;
+otherwise `prunes` is False and every posting is scored.
 
-Texts are scored by BM25 (`index.bm25`). What a posting adds to a score then depends on the mean length of all texts,
-which moves with every write, so that it is computed from the posting's count and the row's length. `weights` are bounds
-of it from above, and choose alone.
+Full-text columns are scored by BM25 (`index.inverted_index.bm25`). A posting's contribution then depends on the average
+document length, which changes with every write, so it is computed from the term frequency and the row's length.
+`weights` hold upper bounds on it and only select candidates.
 
-A *dense* list, one that has many of the rows, also has a code for every row of the column: 0 where the row is not in
-the list, else its weight in steps, rounded up. Codes of a window are added in whole vectors and looked up in place,
-many times as fast as postings. Sums with codes are bounds from above, and so choose as safely.
+A *dense* list, which contains a large share of the rows, also has a one-byte code for every row of the column: 0 if the
+row is not in the list, otherwise its quantized weight, rounded up. A window's codes are added with SIMD and looked up
+by position, many times faster than postings. Sums of codes are upper bounds, so pruning by them is equally safe.
 """
 
 from __future__ import annotations
@@ -36,30 +38,35 @@ from elanus.index.compiled.heap import push
 
 BLOCK: Final = 128
 WINDOW: Final = 1 << 14
-"""Rows whose sums are made together: 64 KB."""
+"""Rows per window; their float32 accumulators take 64 KB."""
 CHUNK: Final = 32
 SCATTERED: Final = 12
-"""A list with fewer than this many postings for each row still in the race is added up, not looked up."""
+"""A list with fewer postings than this per remaining candidate is added in full instead of being probed."""
 GATHERED: Final = 64
-"""The same for the codes of a dense list: rows of a window for each row still in the race. A row's code is likely to be
-in memory that no cache has, while whole windows are fetched ahead."""
+"""The same threshold for a dense list, in window rows per remaining candidate.
+
+Probing one row's code is likely a cache miss, whereas a whole window is prefetched.
+"""
 FEW: Final = 2048
-"""Postings of a window up to which the rows that they name are noted; above, the sums are looked through."""
+"""Up to this many postings in a window, touched rows are recorded; above it, the accumulators are scanned."""
 LIGHT: Final = 2
 LIGHT_SHARE: Final = 0.25
-"""The weakest terms are light while they add up to less than this share of the k-th best score."""
+"""The weakest terms are "light" while their bounds sum to less than this fraction of the k-th best score."""
 SORTED_BY_HAND_MAX: Final = 64
 CODE_MAX: Final = 255
 TINY: Final = np.float32(1e-30)
-"""Keeps the sum of a row that was met from being 0."""
+"""Keeps the accumulator of a touched row from being 0."""
 ROUNDING: Final = 1.2e-7
 """Relative error of one float32 operation, with a margin."""
 
 
 class PostingLists(NamedTuple):
-    """All postings of a column of `row_count` rows, list after list, and the largest weight of each block. Of dense
-    lists `codes` (dense, row_count), and `splits` (dense, windows + 1): where windows begin among their postings. Of
-    texts `counts`, of each posting, and `lengths`, of each row; else these are empty."""
+    """The concatenated posting lists of a column of `row_count` rows, with each block's maximum weight.
+
+    Dense lists also have `codes` (dense, row_count) and `splits` (dense, windows + 1), the offset of each window in
+    their postings. For BM25, `counts` holds each posting's term frequency and `lengths` each row's length; otherwise
+    both are empty.
+    """
 
     rows: Ints32
     weights: Floats32
@@ -72,11 +79,16 @@ class PostingLists(NamedTuple):
 
 
 class Terms(NamedTuple):
-    """A query's terms in its own order: each owns the postings [starts, stops), its blocks begin at `blocks`; `weights`
-    are the query's, `ratio` scales the bounds (below 1 some of the best may be missed). `dense` is the term's number
-    among dense lists or -1, `steps` what one step of its codes adds to a score. Of texts `worth` is what the terms are
-    worth, `weights` as much as makes bounds of the lists' weights, and `gain`, `base` and `slope` say how a count is
-    scored; else `worth` is `weights`."""
+    """A query's terms, in query order.
+
+    Each term owns the postings [starts, stops), and its blocks begin at `blocks`. `weights` are the query weights.
+    `ratio` scales the bounds; below 1, some top rows may be missed. `dense` is the term's index among the dense lists
+    or -1, and `steps` is the score per unit of its codes.
+
+    For BM25, `worth` holds the IDF weights, `weights` are scaled so that their products with the stored weights are
+    upper bounds, and `gain`, `base` and `slope` define the term frequency saturation. Otherwise `worth` equals
+    `weights`.
+    """
 
     starts: Ints64
     stops: Ints64
@@ -93,7 +105,7 @@ class Terms(NamedTuple):
 
 
 class PostingsWanted(NamedTuple):
-    """The best `k` rows with floor < score <= ceiling; `keep` says which rows count, 1 or 0 each; empty: all."""
+    """Search options: the top `k` rows with floor < score <= ceiling. `keep` is a 0/1 row mask; empty means all."""
 
     k: int
     floor: float
@@ -102,11 +114,11 @@ class PostingsWanted(NamedTuple):
 
 
 Best = tuple[Floats32, Ints32]
-"""Scores and rows, in no order, up to k of them."""
+"""Up to k scores and rows, unordered."""
 
 
 def best_rows_numpy(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -> Best:
-    """The reference: all products added up, term by term."""
+    """NumPy fallback of `best_rows`: accumulate all products, one term at a time."""
     sums, touched = np.zeros(lists.row_count), np.zeros(lists.row_count, np.bool_)
     for start, stop, worth in zip(terms.starts, terms.stops, terms.worth, strict=True):
         rows = lists.rows[start:stop]
@@ -126,7 +138,7 @@ def best_rows_numpy(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -
 
 
 def _shares_numpy(lists: PostingLists, terms: Terms, start: int, stop: int) -> Floats64 | Floats32:
-    """What each of these postings adds to a score for each unit of its term's worth."""
+    """Return each posting's score contribution per unit of its term's weight."""
     if not len(lists.lengths):
         return lists.weights[start:stop]
     counts = lists.counts[start:stop].astype(np.float64)
@@ -136,7 +148,7 @@ def _shares_numpy(lists: PostingLists, terms: Terms, start: int, stop: int) -> F
 
 @part
 def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
-    """The first place in [begin, end) whose row is not below `row`, or `end`; near `begin` is found first."""
+    """Gallop to the first position in [begin, end) whose row is >= `row`; return `end` if there is none."""
     step = 1
     low = begin
     while low + step < end and rows[low + step] < row:
@@ -154,7 +166,7 @@ def _seek(rows: Ints32, begin: int, end: int, row: int) -> int:
 
 @part
 def _window_end(lists: PostingLists, terms: Terms, term: int, begin: int, window: int) -> int:
-    """Where the term's postings of the window end that begin there."""
+    """Return the end of the term's postings in the window, given where they begin."""
     if terms.dense[term] >= 0:
         return int(terms.starts[term] + lists.splits[terms.dense[term], window // WINDOW + 1])
     return _seek(lists.rows, begin, terms.stops[term], window + WINDOW)
@@ -162,7 +174,7 @@ def _window_end(lists: PostingLists, terms: Terms, term: int, begin: int, window
 
 @part
 def _exact(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints64, row: int) -> float:
-    """The score of one row as it is reported. Rows of a window are asked for in ascending order: `begins` follow."""
+    """Return the exact score of a row. Call in ascending row order within a window, as it advances `begins`."""
     total, is_text = 0.0, len(lists.lengths) > 0
     length_part = terms.base + terms.slope * np.float64(lists.lengths[row]) if is_text else 0.0
     for term in range(len(begins)):
@@ -180,7 +192,7 @@ def _exact(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints64, row:
 
 @part
 def _bound_window(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints64, bounds: Floats64) -> None:
-    """What each term can add to a score within its postings [begins, ends)."""
+    """Compute each term's maximum contribution over its postings [begins, ends)."""
     for term in range(len(begins)):
         if terms.dense[term] >= 0:
             bounds[term] = CODE_MAX * terms.steps[term] * terms.ratio
@@ -196,7 +208,7 @@ def _bound_window(lists: PostingLists, terms: Terms, begins: Ints64, ends: Ints6
 
 @part
 def _put_in_order(order: Ints64, bounds: Floats64) -> None:
-    """Sort the terms by what they can add. From one window to the next the order of few hardly changes."""
+    """Sort the terms by bound. Few terms use insertion sort, as the order barely changes between windows."""
     if len(order) > SORTED_BY_HAND_MAX:
         order[:] = np.argsort(bounds)
         return
@@ -209,9 +221,12 @@ def _put_in_order(order: Ints64, bounds: Floats64) -> None:
 
 
 class Scratch(NamedTuple):
-    """What a kernel works with: of each term its postings [begins, ends) in the window, what it can add there, and
-    whether it is not essential; the terms in the order of what they can add; of each row of the window its sum, 0
-    between windows; places noted and found; the heap of the best rows so far."""
+    """The kernel's working memory.
+
+    Per term: its postings [begins, ends) in the window, its bound there, and whether it is non-essential (`is_weak`).
+    `order` sorts the terms by bound. `sums` has one accumulator per window row, and is 0 between windows. `noted` and
+    `found` hold the offsets of touched rows and of candidates. `kept_scores` and `kept_rows` are the top-k heap.
+    """
 
     begins: Ints64
     ends: Ints64
@@ -227,7 +242,7 @@ class Scratch(NamedTuple):
 
 @part
 def _add_up(lists: PostingLists, span: tuple[int, int], weight: float, window: int, sums: Floats32) -> None:
-    """Add the term's postings [span) to the sums of their rows."""
+    """Add the postings in `span` to the accumulators of their rows."""
     factor = np.float32(weight)
     rows, weights = lists.rows[span[0] : span[1]], lists.weights[span[0] : span[1]]
     for at in range(len(rows)):
@@ -238,7 +253,7 @@ def _add_up(lists: PostingLists, span: tuple[int, int], weight: float, window: i
 def _add_noting(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, scratch: Scratch, count: int
 ) -> int:
-    """The same, and note the places that had no sum before, after the `count` noted; returns how many there are."""
+    """Like `_add_up`, but append newly touched offsets to the first `count` of `noted`. Return the new count."""
     factor, sums, noted = np.float32(weight), scratch.sums, scratch.noted
     for at in range(span[0], span[1]):
         place = lists.rows[at] - window
@@ -250,7 +265,7 @@ def _add_noting(
 
 @part
 def _add_codes(codes: Uints8, step: float, sums: Floats32) -> None:
-    """Add a dense term's codes of a window to the sums of their rows."""
+    """Add a dense term's codes for one window to the accumulators."""
     factor = np.float32(step)
     for place in range(len(codes)):
         sums[place] += factor * np.float32(codes[place])
@@ -258,7 +273,7 @@ def _add_codes(codes: Uints8, step: float, sums: Floats32) -> None:
 
 @part
 def _add_four_codes(lists: PostingLists, window: int, dense: Ints64, steps: Floats64, sums: Floats32) -> None:
-    """The same for four dense terms, in half of the time."""
+    """Add four dense terms at once, in half the time of four `_add_codes` calls."""
     end = min(window + WINDOW, lists.row_count)
     first, second = lists.codes[dense[0], window:end], lists.codes[dense[1], window:end]
     third, fourth = lists.codes[dense[2], window:end], lists.codes[dense[3], window:end]
@@ -271,7 +286,7 @@ def _add_four_codes(lists: PostingLists, window: int, dense: Ints64, steps: Floa
 
 @part
 def _places_above(sums: Floats32, threshold: float, found: Ints32) -> int:
-    """Places whose sum exceeds the threshold and 0, ascending."""
+    """Fill `found` with the ascending offsets whose sum exceeds both the threshold and 0; return their count."""
     count = 0
     limit = np.float32(max(threshold, 0.0))
     for start in range(0, len(sums), CHUNK):
@@ -307,7 +322,7 @@ def _only_above(found: Ints32, count: int, sums: Floats32, limit: float) -> int:
 def _look_up(
     lists: PostingLists, span: tuple[int, int], weight: float, window: int, found: Ints32, sums: Floats32
 ) -> None:
-    """Add the term to the sums of the places found."""
+    """Add the term to the accumulators of the candidates in `found`."""
     factor = np.float32(weight)
     for place in found:
         at = _seek(lists.rows, span[0], span[1], window + place)
@@ -317,7 +332,7 @@ def _look_up(
 
 @part
 def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) -> None:
-    """Add a dense term to the sums of the places found."""
+    """Add a dense term to the accumulators of the candidates in `found`."""
     factor = np.float32(step)
     for place in found:
         sums[place] += factor * np.float32(codes[place])
@@ -325,8 +340,7 @@ def _look_up_codes(codes: Uints8, step: float, found: Ints32, sums: Floats32) ->
 
 @part
 def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
-    """Mark the terms that are not essential, the first of `order`, and the first of them as light; returns how many
-    they are."""
+    """Mark the non-essential terms, a prefix of `order`, and the weakest of them as light. Return their count."""
     total, count = 0.0, 0
     scratch.is_weak[:] = 0
     for term in order:
@@ -340,7 +354,7 @@ def _mark_weak(order: Ints64, least: float, scratch: Scratch) -> int:
 
 @part
 def _are_few(terms: Terms, scratch: Scratch) -> bool:
-    """Whether essential terms have so few postings in the window that their rows are better noted than looked for."""
+    """Return whether the essential postings are so few that recording touched rows beats scanning for them."""
     total = 0
     for term in range(len(terms.starts)):
         if not scratch.is_weak[term]:
@@ -360,8 +374,11 @@ def _add_essential_noting(lists: PostingLists, terms: Terms, window: int, scratc
 
 @part
 def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> None:
-    """Dense terms count as essential here unless they are light: adding their codes costs less than the rows that they
-    rule out."""
+    """Accumulate the essential terms.
+
+    Dense terms count as essential unless they are light: adding their codes costs less than the candidates it rules
+    out.
+    """
     sums, count = scratch.sums, 0
     dense, steps = np.empty(4, np.int64), np.empty(4, np.float64)
     for term in range(len(terms.starts)):
@@ -382,7 +399,7 @@ def _add_essential(lists: PostingLists, terms: Terms, window: int, scratch: Scra
 
 @part
 def _add_weak(lists: PostingLists, terms: Terms, term: int, window: int, scratch: Scratch, places: int) -> bool:
-    """Add a term that is not essential to the places found; where that is faster to all, which is told."""
+    """Add a non-essential term to the candidates, or to all rows if that is faster; return True in that case."""
     span, found, sums = (scratch.begins[term], scratch.ends[term]), scratch.found[:places], scratch.sums
     if terms.dense[term] >= 0:
         codes = lists.codes[terms.dense[term], window : window + WINDOW]
@@ -400,7 +417,7 @@ def _add_weak(lists: PostingLists, terms: Terms, term: int, window: int, scratch
 
 @part
 def _enter(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> None:
-    """Go on to the postings of a window."""
+    """Advance each term's posting range to the given window."""
     for term in range(len(terms.starts)):
         begin = terms.starts[term] if window == 0 else scratch.ends[term]
         scratch.begins[term] = begin
@@ -411,8 +428,10 @@ def _enter(lists: PostingLists, terms: Terms, window: int, scratch: Scratch) -> 
 def _offer(
     lists: PostingLists, terms: Terms, scratch: Scratch, count: int, row: int, limits: tuple[float, float]
 ) -> int:
-    """Put a row into the heap if its score is within the limits, which are above and up to; returns the new count.
-    Rows come ascending: of equal scores, one that comes after k others is not among the best."""
+    """Push a row onto the heap if limits[0] < score <= limits[1], and return the heap's new size.
+
+    Rows arrive in ascending order, so among equal scores a row that comes after k others is not in the top k.
+    """
     score = _exact(lists, terms, scratch.begins, scratch.ends, row)
     if score > limits[0] and score <= limits[1]:
         return push(scratch.kept_scores, scratch.kept_rows, count, score, row)
@@ -421,7 +440,7 @@ def _offer(
 
 @part
 def _race(lists: PostingLists, terms: Terms, wanted: PostingsWanted, window: int, scratch: Scratch, count: int) -> int:
-    """The rows of one window with a score above 0 that are among the best; returns the heap's new count."""
+    """Run MaxScore on one window, for rows with a positive score. Return the heap's new size."""
     least = max(wanted.floor, 0.0)
     if count == wanted.k:
         least = max(least, np.float64(scratch.kept_scores[0]))
@@ -472,7 +491,7 @@ def _race(lists: PostingLists, terms: Terms, wanted: PostingsWanted, window: int
 def _take_all(
     lists: PostingLists, terms: Terms, wanted: PostingsWanted, window: int, scratch: Scratch, count: int
 ) -> int:
-    """The same with every row that any term has, whatever its score."""
+    """Score every row of one window that matches any term, without pruning. Return the heap's new size."""
     least = max(wanted.floor, np.float64(scratch.kept_scores[0])) if count == wanted.k else wanted.floor
     places = 0
     for term in range(len(terms.starts)):
@@ -493,7 +512,7 @@ def _take_all(
 
 @kernel(best_rows_numpy)
 def best_rows(lists: PostingLists, terms: Terms, wanted: PostingsWanted) -> Best:
-    """See the module's head. Rows with a score of 0 or less count only where no k others are found."""
+    """Return the top k rows. Rows with a score of 0 or less are considered only if fewer than k others match."""
     size = len(terms.starts)
     scratch = Scratch(
         np.empty(size, np.int64),

@@ -1,16 +1,16 @@
-"""Building a Vamana graph, and the twins of its kernels in NumPy.
+"""Kernels that build a Vamana graph, and their NumPy fallbacks.
 
 Vamana (Subramanya et al. 2019, "DiskANN: fast accurate billion-point nearest neighbor search on a single node",
-algorithms 1 to 3): each point is searched for in the graph so far; of the nodes that the search expanded those become
-its neighbours that are not much nearer to one already chosen (`alpha` times, on squared distances); and the point joins
-the neighbours of its neighbours, which are thinned out in the same way when they are too many.
+algorithms 1 to 3) searches for each point in the graph built so far. Of the expanded nodes, those become its neighbours
+that are not much nearer (by a factor of `alpha` on squared distances) to a neighbour already chosen. The point is then
+added to the lists of its neighbours, which are pruned the same way when they get too long.
 
-Points go in by batches that are searched for in the graph as it was before the batch, and whose edges back are added
-afterwards, target by target (Manohar et al. 2024, "ParlayANN", section 4): so the graph depends on nothing but the
-order of the points, and both halves of a batch can be cut into parts for threads. Lists may grow to `width` before they
-are thinned out to `degree`.
+Points are inserted in batches. Each batch is searched against the graph as it was before the batch, and its reverse
+edges are added afterwards, grouped by target (Manohar et al. 2024, "ParlayANN", section 4). So the graph depends only
+on the order of the points, and both phases can be split across threads. A list may grow to `width` before it is pruned
+to `degree`.
 
-All ties are broken by the point's number. Distances are float32, of float32 points.
+All ties are broken by point number. Points and distances are float32.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from elanus.base.jit import kernel, part
 
 
 class Adjacency(NamedTuple):
-    """The graph so far: `neighbours` (n, width), of which the first `degrees[i]` of row i count."""
+    """A graph as adjacency lists: node i has the first `degrees[i]` entries of its row in `neighbours` (n, width)."""
 
     neighbours: Ints32
     degrees: Ints32
 
 
 class Shape(NamedTuple):
-    """Where searches begin, how many nodes they keep, and how many neighbours a point has in the end."""
+    """Vamana parameters: the entry point, search list size, final degree and pruning factor."""
 
     entry: int
     list_size: int
@@ -40,7 +40,7 @@ class Shape(NamedTuple):
 
 
 def link_numpy(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks: Ints32) -> Ints32:
-    """The reference of `link`."""
+    """NumPy fallback of `link`."""
     out = np.full((len(batch), shape.degree), -1, np.int32)
     for place, point in enumerate(batch):
         nodes, distances = _expanded_numpy(points, graph, shape, int(point))
@@ -91,7 +91,7 @@ def _thinned_numpy(points: Floats32, shape: Shape, nodes: Ints32, distances: Flo
 
 
 def link_back_numpy(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, edges: Ints32) -> int:
-    """The reference of `link_back`."""
+    """NumPy fallback of `link_back`."""
     for place in range(len(bounds) - 1):
         begin, end = int(bounds[place]), int(bounds[place + 1])
         target = int(edges[begin, 0])
@@ -106,7 +106,7 @@ def link_back_numpy(points: Floats32, graph: Adjacency, shape: Shape, bounds: In
 
 
 def thin_numpy(points: Floats32, graph: Adjacency, shape: Shape, begin: int, end: int) -> int:
-    """The reference of `thin`."""
+    """NumPy fallback of `thin`."""
     thinned = 0
     for point in range(begin, end):
         nodes = graph.neighbours[point, : graph.degrees[point]]
@@ -129,8 +129,10 @@ def _distance(points: Floats32, one: int, other: int) -> np.float32:
 
 @part
 def _insert_sorted(nodes: Ints32, distances: Floats32, count: int, node: int, distance: np.float32) -> int:
-    """Into two arrays that are sorted together; the last one leaves where they are full. Where it came to stand, -1 for
-    nowhere."""
+    """Insert into two parallel sorted arrays, dropping the last entry if they are full.
+
+    Returns the insert position, or -1 if the node was not inserted.
+    """
     at = count
     if count == len(nodes):
         if distance > distances[-1] or (distance == distances[-1] and node > nodes[-1]):
@@ -153,7 +155,7 @@ def _is_among(nodes: Ints32, count: int, node: int) -> bool:
 
 @part
 def _thinned(points: Floats32, shape: Shape, nodes: Ints32, distances: Floats32, chosen: Ints32) -> int:
-    """Choose neighbours among nodes sorted by distance, algorithm 2 of the paper; how many."""
+    """Choose neighbours among nodes sorted by distance (RobustPrune, algorithm 2 of the paper); return the count."""
     alpha = np.float32(shape.alpha)
     stays = np.ones(len(nodes), np.uint8)
     count = 0
@@ -172,7 +174,7 @@ def _thinned(points: Floats32, shape: Shape, nodes: Ints32, distances: Floats32,
 
 @part
 def _thinned_around(points: Floats32, shape: Shape, point: int, nodes: Ints32, chosen: Ints32) -> int:
-    """Of these nodes, which are in no order, those that stay neighbours of a point."""
+    """Sort `nodes` by distance to `point` and prune them into `chosen`; return the count."""
     sorted_nodes, distances = np.empty(len(nodes), np.int32), np.empty(len(nodes), np.float32)
     for at in range(len(nodes)):
         _insert_sorted(sorted_nodes, distances, at, nodes[at], _distance(points, point, nodes[at]))
@@ -181,8 +183,10 @@ def _thinned_around(points: Floats32, shape: Shape, point: int, nodes: Ints32, c
 
 @kernel(link_numpy)
 def link(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks: Ints32) -> Ints32:
-    """The neighbours of each point of a batch, (b, degree), -1 after the last. `marks` (n + 1) is scratch of the
-    calling thread: zeros at first, then left as it is."""
+    """Return the neighbours of each point in a batch, with shape (b, degree), padded with -1.
+
+    `marks` (n + 1) is per-thread scratch space: zero it once, then leave it untouched between calls.
+    """
     out = np.full((len(batch), shape.degree), -1, np.int32)
     known, distances = np.empty(shape.list_size, np.int32), np.empty(shape.list_size, np.float32)
     limit = 4 * shape.list_size
@@ -196,7 +200,7 @@ def link(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks:
         count, found_count, first = 1, 0, 0
         while first < count:
             node = known[first]
-            # An odd mark says that the node was expanded.
+            # An odd mark means that the node has been expanded.
             marks[node] = mark + 1
             if node != point and found_count < limit:
                 _insert_sorted(found, found_distances, found_count, node, distances[first])
@@ -220,8 +224,10 @@ def link(points: Floats32, graph: Adjacency, shape: Shape, batch: Ints32, marks:
 
 @kernel(link_back_numpy)
 def link_back(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, edges: Ints32) -> int:
-    """Add edges (e, 2), each a target and its new neighbour, grouped by target: group i is [bounds[i], bounds[i + 1]).
-    Changes the lists of its targets only. How many targets there were."""
+    """Add reverse edges (e, 2), each a target and its new neighbour, and return the number of targets.
+
+    Edges are grouped by target: group i is [bounds[i], bounds[i + 1]). Only the targets' lists are modified.
+    """
     width = graph.neighbours.shape[1]
     for place in range(len(bounds) - 1):
         begin, end = bounds[place], bounds[place + 1]
@@ -244,7 +250,7 @@ def link_back(points: Floats32, graph: Adjacency, shape: Shape, bounds: Ints64, 
 
 @kernel(thin_numpy)
 def thin(points: Floats32, graph: Adjacency, shape: Shape, begin: int, end: int) -> int:
-    """Bring the lists of the points [begin, end) down to `degree`; how many were longer."""
+    """Prune the lists of points [begin, end) to `degree`; return how many were longer."""
     thinned = 0
     for point in range(begin, end):
         count = graph.degrees[point]

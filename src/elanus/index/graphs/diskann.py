@@ -1,18 +1,19 @@
-"""DISKANN: vectors and graph on disk, compressed codes in memory (Subramanya et al. 2019, "DiskANN: fast accurate
-billion-point nearest neighbor search on a single node").
+"""DISKANN: vectors and graph on disk, PQ codes in memory.
 
-A search walks the graph (`compiled.beam`) by distances from codes, and reads from disk, `beam_width_ratio` nodes at a
-time, only the nodes it passes through; each is scored from its own vector, so that what it returns is exact. The reads
-are ours: pieces of whole sectors through `runtime.ReadFile`, counted there. Memory holds the codes, and copies of the
-nodes nearest the entry, which every search passes; both have a budget, a share of the vectors' bytes, and neither
-grows. The file's other sections are mapped.
+See Subramanya et al. 2019, "DiskANN: fast accurate billion-point nearest neighbor search on a single node".
 
-COSINE is inner product over vectors of length 1. For IP the graph is built over vectors made equally long by one more
-number, whose distances order as inner products do; codes and records hold the plain vectors.
+A search traverses the graph (`compiled.beam`) by PQ distance and reads only the nodes it expands from disk,
+`beam_width_ratio` at a time. Each is scored from its raw vector, so the returned scores are exact. Reads are explicit:
+whole sectors through `ReadFile`, which counts them. Memory holds the PQ codes and a cache of the nodes nearest the
+entry point, which every search visits. Both have a fixed budget, a fraction of the vectors' size. The file's other
+sections are memory-mapped.
 
-Sections: `codebooks`, `codes` (`graph.Codes`), `rows`, `starts` (`graph.DistinctVectors`), and `nodes`, uint32 (groups,
-words), as `disk_graph` says, records `max_degree` neighbours long. Nodes are in breadth-first order from the entry,
-node 0.
+COSINE is inner product over normalized vectors. For IP, the graph is built on vectors extended by one dimension to
+equal norms, so that distances order like inner products; codes and records hold the original vectors.
+
+Sections: `codebooks` and `codes` (`diskann_build.Codes`), `rows` and `starts` (`diskann_build.DistinctVectors`), and
+`nodes`, uint32 (groups, words), laid out as in `diskann_layout` with space for `max_degree` neighbours per record.
+Nodes are in breadth-first order from the entry point, node 0.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import Metric
 
 PART_FLOATS_MIN: Final = 4
-"""More codes than one for four numbers find nothing more."""
+"""More than one PQ code per four dimensions does not improve recall."""
 PARTS_MIN: Final = 32
 CACHE_BYTES_MAX: Final = 32 * MIB
 SEARCH_LIST_MIN: Final = 16
@@ -60,14 +61,14 @@ LIST_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32)
 BEAM_DEFAULT: Final = 4
 QUERY_BLOCK: Final = 16
 MET_BYTES_MAX: Final = 4 * MIB
-"""Queries that walk side by side, so that one step of the interpreter serves all, and the memory for what they met."""
+"""Limits on the queries searched as one batch, which share each interpreter step, and on their visited sets."""
 
 CALL_US: Final = 150.0
 READ_US: Final = 20.0
 PLAIN_READ_US: Final = 45.0
-"""Cost of one query; for each node it reads, compiled or not."""
+"""Cost per query, and per node read with and without the compiled kernel."""
 COMPILED_BYTES_MIN: Final = 2 * GIB
-"""A smaller file is not worth the 100 MB of memory that numba takes: without it a query costs three times the CPU."""
+"""A smaller file does not justify numba's 100 MB of memory. Without numba a query uses three times the CPU."""
 
 _LENIENT: Final = (
     IntegerParameter("max_degree", 1, 512, 56),
@@ -75,17 +76,17 @@ _LENIENT: Final = (
     NumberParameter("pq_code_budget_gb_ratio", 1e-6, 0.25, 0.125),
     NumberParameter("search_cache_budget_gb_ratio", 0.0, 0.3, 0.1, is_open=True),
 )
-"""As Milvus does with them: what is out of range, or no number, counts as not given."""
+"""Build parameters that, as in Milvus, fall back to their default if out of range or not a number."""
 
 
 class DiskAnnIndex:
-    """A DISKANN file: sections mapped, nodes read piece by piece."""
+    """An open DISKANN index: sections are memory-mapped and nodes are read on demand."""
 
     index_type = "DISKANN"
     scores_exactly = True
 
     def __init__(self, data: memoryview, file: ReadFile | None = None, in_memory: bool = False) -> None:
-        """`in_memory`: all but the nodes is copied, so that none of what searches touch is mapped."""
+        """With `in_memory`, everything except the nodes is copied to the heap, so searches touch no mapping."""
         trailer = read_trailer(data)
         self.metric = trailer.metric
         self.row_count = trailer.row_count
@@ -105,7 +106,7 @@ class DiskAnnIndex:
         self._graph = DiskGraph(layout, arrays["codebooks"], arrays["codes"], groups, kept)
 
     def search(self, queries: Floats, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract. With a mask, the walk is that without one, and the kept rows it met are reported."""
+        """Search the graph. A mask does not affect the traversal; it only filters the visited rows."""
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
         answer = empty_answer(len(queries), k, self.metric)
         if self.row_count:
@@ -121,7 +122,7 @@ class DiskAnnIndex:
         return answer
 
     def _take_best(self, walk: Walk, place: int, mask: RowMask | None, scores: Floats, rows: Rows) -> None:
-        """Write a walk's best rows over the padding; equal vectors are rows of their own."""
+        """Write one query's best rows over the padding, expanding each node to all rows with that vector."""
         count = walk.found_counts[place]
         nodes, own = walk.found[place, :count], walk.scores[place, :count]
         sizes = self._starts[nodes + 1] - self._starts[nodes]
@@ -136,11 +137,10 @@ class DiskAnnIndex:
         scores[: len(order)] = _as_scores(badness[order], self.metric)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """The list from the file's calibration; of a longer one as much more as the rank calls for."""
+        """Choose `search_list` from the calibration. A larger given value is scaled up for `rank`."""
         needed = self._needed(rank)
         scaled = _given(params) * max(1.0, needed / self._needed(k))
         return {**params, "search_list": max(rank, math.ceil(max(needed, scaled)))}
@@ -149,7 +149,6 @@ class DiskAnnIndex:
         return effort_for(self._efforts, rank, SEARCH_LIST_PER_RANK_FALLBACK)
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """See the constants."""
         return CALL_US + self._list_size(k, params) * (READ_US if step.is_ready else PLAIN_READ_US)
 
     def _list_size(self, k: int, params: SearchParams) -> int:
@@ -172,14 +171,14 @@ def _prepared(vectors: Floats, metric: Metric) -> Floats:
 
 
 def _as_scores(badness: Floats, metric: Metric) -> Floats:
-    """What walks score, smaller is better, as Milvus's scores."""
+    """Convert the kernel's scores, where smaller is better, to Milvus's scores."""
     if metric is Metric.L2:
         return badness
     return np.clip(-badness, -1, 1) if metric is Metric.COSINE else -badness
 
 
 class DiskAnn(Declaration):
-    """The type itself."""
+    """The DISKANN index type."""
 
     name = "DISKANN"
     data_types = FLOAT_TYPES | LIST_TYPES
@@ -193,7 +192,7 @@ class DiskAnn(Declaration):
     )
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """As given, where that is in range; defaults for the rest."""
+        """Resolve the parameters, replacing missing or invalid values with defaults."""
         built: dict[str, Setting] = {}
         for one in _LENIENT:
             built[one.name] = _parsed(one, params.get(one.name))
@@ -201,13 +200,13 @@ class DiskAnn(Declaration):
         return ResolvedIndex(self.name, Metric(params["metric_type"]), built, needs_file=True)
 
     def check_search(self, params: SearchParams, k: int) -> None:
-        """The list must hold k rows."""
+        """Require a search list of at least k entries."""
         given = _given(params)
         if given and given < k:
             raise SearchParameterError(f"search_list_size({given}) should be larger than k({k})")
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """Codes, kept nodes and what maps nodes to rows."""
+        """Count the PQ codes, the node cache and the node-to-row mapping."""
         layout = Layout(int(params["dim"]), int(params["max_degree"]))
         share = float(params["pq_code_budget_gb_ratio"])
         node_bytes = layout.group_words * WORD_BYTES / layout.group_nodes + part_count(layout.dimension, share) + 12
@@ -216,7 +215,7 @@ class DiskAnn(Declaration):
         return int(nodes * (part_count(layout.dimension, share) + 12)) + kept
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Graph, codes and nodes in their order, calibrated. Holds the file in memory besides the vectors."""
+        """Build and calibrate the graph, PQ codes and node records. Holds the file in memory next to the vectors."""
         metric, params = resolved.metric or Metric.COSINE, dict(resolved.params)
         unique = distinct(_prepared(vectors, metric))
         dimension = unique.vectors.shape[1]
@@ -245,27 +244,27 @@ class DiskAnn(Declaration):
         return write_arrays(sections, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Reads nodes from the mapping; for where there is no local file."""
+        """Open an index that reads nodes from the mapping, for when there is no local file."""
         return DiskAnnIndex(data)
 
     def load_with(self, data: memoryview, file: ReadFile, in_memory: bool) -> VectorIndex:
-        """Reads nodes from the file, of which `data` is the mapping."""
+        """Open an index that reads nodes from `file`, of which `data` is the mapping."""
         return DiskAnnIndex(data, file, in_memory)
 
 
 def part_count(dimension: int, share: float) -> int:
-    """Codes of one byte for a vector: as many as the share of its bytes allows and are of use."""
+    """Return the PQ bytes per vector: as many as are useful and fit in `share` of the vector's size."""
     useful = max(dimension // PART_FLOATS_MIN, min(dimension, PARTS_MIN))
     return max(1, min(useful, int(share * dimension * WORD_BYTES)))
 
 
 def kept_bytes(node_count: int, dimension: int, share: float) -> int:
-    """Memory for nodes near the entry."""
+    """Return the size of the cache of nodes near the entry point."""
     return min(CACHE_BYTES_MAX, int(share * node_count * dimension * WORD_BYTES))
 
 
 def _reordered(unique: DistinctVectors, graph: Adjacency, order: Rows) -> tuple[DistinctVectors, Adjacency]:
-    """Vectors and graph with node i being what was node order[i]."""
+    """Renumber the vectors and graph so that node i is the former node order[i]."""
     numbers = np.empty(len(order), np.int32)
     numbers[order] = np.arange(len(order), dtype=np.int32)
     neighbours = numbers[np.maximum(graph.neighbours[order], 0)]
@@ -277,7 +276,7 @@ def _reordered(unique: DistinctVectors, graph: Adjacency, order: Rows) -> tuple[
 
 
 def _calibrated(graph: DiskGraph, vectors: Floats, metric: Metric, threads: int) -> tuple[Effort, ...]:
-    # Vectors of COSINE are normalised already, so inner product orders them as the cosine does.
+    # COSINE vectors are already normalized, so inner product gives the same order.
     plain = Metric.IP if metric is Metric.COSINE else metric
 
     def search(queries: Floats, k: int, list_size: int) -> BestRows:

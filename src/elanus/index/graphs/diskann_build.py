@@ -1,8 +1,8 @@
-"""The graph of DISKANN from vectors to arrays: Vamana over distinct vectors, in the order in which searches meet them.
+"""Builds the DISKANN graph: Vamana over deduplicated vectors, numbered in the order that searches visit them.
 
-Equal vectors would shut one another out of the graph (a neighbour at distance 0 leaves no room for a second), so they
-are one node with several rows. Nodes are numbered breadth first from the entry, the node nearest the mean: the first
-nodes are those that every search reads, and neighbours stand near one another on the disk.
+Duplicate vectors would prune each other out of the graph (a neighbour at distance 0 excludes any second one), so they
+become one node with several rows. Nodes are numbered breadth-first from the entry point, the node nearest the mean. The
+first nodes are thus the ones every search reads, and neighbours are close together on disk.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from elanus.index.scan.faiss_kernels import library, threads_set
 
 ALPHA: Final = 1.2
 SLACK: Final = 1.3
-"""How much longer than its final degree a list may grow before it is thinned out."""
+"""The factor by which a neighbour list may exceed its final degree before it is pruned."""
 BATCH_SHARE: Final = 0.02
 BATCH_MAX: Final = 20_000
 SEED: Final = 20_190_908
@@ -33,7 +33,7 @@ TRAINING_ROUNDS: Final = 12
 
 
 class DistinctVectors(NamedTuple):
-    """Vectors without repetitions. Vector i stands for the rows `rows[starts[i]:starts[i + 1]]`, which ascend."""
+    """Deduplicated vectors. Vector i represents the ascending rows `rows[starts[i]:starts[i + 1]]`."""
 
     vectors: Floats
     rows: Ints32
@@ -41,15 +41,17 @@ class DistinctVectors(NamedTuple):
 
 
 class Codes(NamedTuple):
-    """Product quantisation (Jégou et al. 2011): vectors, padded with zeros, are cut into m parts, and each part is the
-    number of its nearest among 256: `codebooks` float32 (m, 256, dim / m), `codes` uint8 (n, m)."""
+    """Product quantization (Jégou et al. 2011): `codebooks` float32 (m, 256, dim / m) and `codes` uint8 (n, m).
+
+    Vectors are zero-padded and split into m subvectors, each encoded as the nearest of 256 centroids.
+    """
 
     codebooks: Floats
     codes: Bytes
 
 
 def distinct(vectors: Floats) -> DistinctVectors:
-    """The vectors, each once, in the order of their first rows."""
+    """Deduplicate the vectors, keeping the order of first occurrence."""
     values = np.ascontiguousarray(vectors + np.float32(0))
     words = values.view(np.uint32)
     factors = np.random.default_rng(SEED).integers(1, 1 << 63, values.shape[1], dtype=np.uint64) | np.uint64(1)
@@ -73,8 +75,10 @@ def distinct(vectors: Floats) -> DistinctVectors:
 
 
 def encode(vectors: Floats, part_count: int, threads: int) -> Codes:
-    """Codebooks from a sample, and every vector's codes. Parts know nothing of one another, so each thread has some of
-    them; faiss's own threads would wait for one another in every round."""
+    """Train the PQ codebooks on a sample and encode all vectors.
+
+    Subspaces are independent, so they are split across threads; faiss's own threads would synchronize every iteration.
+    """
     width = -(-vectors.shape[1] // part_count)
     step = max(1, len(vectors) // TRAINED_ROWS_MAX)
     sample = _padded(vectors[::step][:TRAINED_ROWS_MAX], width * part_count)
@@ -114,15 +118,17 @@ def _padded(vectors: Floats, width: int) -> Floats:
 
 
 def augmented(vectors: Floats) -> Floats:
-    """Vectors whose order by distance from a query (with a last 0) is that by inner product: each becomes as long as
-    the longest by one more number (Bachrach et al. 2014, "Speeding up the Xbox recommender system")."""
+    """Append one dimension that gives all vectors the same norm, reducing inner product search to L2 search.
+
+    Queries get 0 in that dimension (Bachrach et al. 2014, "Speeding up the Xbox recommender system").
+    """
     squares = np.einsum("ij,ij->i", vectors, vectors, dtype=np.float64)
     rest = np.sqrt(np.maximum(squares.max(initial=0.0) - squares, 0))
     return np.ascontiguousarray(np.column_stack((vectors, rest)), np.float32)
 
 
 def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Adjacency:
-    """The neighbours of every point, at most `degree` each; uses up to `threads` cores."""
+    """Build the Vamana graph with at most `degree` neighbours per point, on up to `threads` cores."""
     count = len(points)
     graph = Adjacency(np.full((count, int(degree * SLACK) + 1), -1, np.int32), np.zeros(count, np.int32))
     shape = Shape(entry_of(points), max(list_size, degree), degree, ALPHA)
@@ -143,7 +149,7 @@ def build_graph(points: Floats, degree: int, list_size: int, threads: int) -> Ad
 
 
 def entry_of(points: Floats) -> int:
-    """The point nearest the mean."""
+    """Return the point nearest the mean."""
     mean = points.mean(axis=0, dtype=np.float64).astype(np.float32)
     distances = np.concatenate(
         [
@@ -171,7 +177,7 @@ def _set_edges(graph: Adjacency, batch: Ints32, out: Ints32) -> None:
 
 
 def _back_edges(batch: Ints32, out: Ints32) -> Ints32:
-    """From the neighbours of a batch to its points: (e, 2), by target and then by point."""
+    """Return a batch's reverse edges as (neighbour, point) pairs, sorted, with shape (e, 2)."""
     present = out >= 0
     edges = np.column_stack((out[present], repeated(batch, present.sum(axis=1)))).astype(np.int32)
     return np.ascontiguousarray(edges[np.lexsort((edges[:, 1], edges[:, 0]))])
@@ -194,7 +200,7 @@ def _bound(function: Any, *arguments: Any) -> Any:
 
 
 def breadth_first(graph: Adjacency, entry: int) -> Rows:
-    """All nodes in the order in which a breadth-first walk from the entry meets them, (n,); the rest follows."""
+    """Return all nodes (n,) in breadth-first order from the entry point, followed by any unreachable ones."""
     count = len(graph.degrees)
     met = np.zeros(count, np.bool_)
     met[entry] = True

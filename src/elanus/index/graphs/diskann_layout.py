@@ -1,8 +1,9 @@
-"""The nodes of DISKANN on a disk: how they lie in groups, where these are read from, and the walk over them.
+"""The on-disk layout of DISKANN nodes, the readers for it, and the search loop.
 
-A group is as many whole sectors of `SECTOR_BYTES` as one record needs, with as many records as fit; a record is as
-`compiled.beam` says. What is in memory are the codes of all nodes and the groups near the entry, which every walk
-passes; neither grows. Where all groups are mapped, a walk goes to its end without a stop.
+A group is the smallest number of `SECTOR_BYTES` sectors that holds one record, filled with as many records as fit.
+`compiled.beam` defines the record format. Memory holds the PQ codes of all nodes and the groups near the entry point,
+which every search visits; both have a fixed size. If all groups are mapped, a search runs to completion without pausing
+for reads.
 """
 
 from __future__ import annotations
@@ -26,19 +27,19 @@ Advance: TypeAlias = Callable[[np.ndarray, Asked, Records, Walk], int]
 
 
 class NodeGroups(Protocol):
-    """Where groups of nodes are read from."""
+    """A source of node groups."""
 
     def first(self, count: int) -> np.ndarray:
-        """At least so many of the first groups, (groups, words), to be kept in memory."""
+        """Return at least the first `count` groups, with shape (groups, words), for caching in memory."""
         ...
 
     def read(self, groups: Sequence[int], into: Sequence[memoryview]) -> None:
-        """Fill one buffer with each group."""
+        """Read each group into its buffer."""
         ...
 
 
 class MappedGroups:
-    """Groups in memory: while an index is built, and where it is no local file."""
+    """Groups held in memory, used during a build and when there is no local file."""
 
     def __init__(self, nodes: np.ndarray) -> None:
         self._nodes = nodes
@@ -51,7 +52,7 @@ class MappedGroups:
 
 
 class FileGroups:
-    """Groups in a file, from an offset on."""
+    """Groups read from a file, starting at an offset."""
 
     def __init__(self, file: ReadFile, offset: int, group_bytes: int) -> None:
         self._file = file
@@ -69,34 +70,34 @@ class FileGroups:
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """How nodes lie in groups."""
+    """The sizes of node records and groups."""
 
     dimension: int
     degree: int
 
     @property
     def record_words(self) -> int:
-        """Vector, count, neighbours."""
+        """Words per record: vector, neighbour count and neighbours."""
         return self.dimension + 1 + self.degree
 
     @property
     def group_words(self) -> int:
-        """The length of one group in words: whole sectors."""
+        """Words per group, a whole number of sectors."""
         return -(-self.record_words * WORD_BYTES // SECTOR_BYTES) * SECTOR_BYTES // WORD_BYTES
 
     @property
     def group_nodes(self) -> int:
-        """Records in one group."""
+        """Records per group."""
         return self.group_words // self.record_words
 
     @property
     def placing(self) -> Placing:
-        """This layout as the kernel takes it."""
+        """This layout in the form that the kernel takes."""
         return Placing(self.group_nodes, self.group_words, self.record_words, self.degree)
 
 
 def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
-    """The section `nodes`."""
+    """Pack the vectors and graph into the `nodes` section."""
     count = len(vectors)
     groups = -(-count // layout.group_nodes)
     words = np.zeros((groups, layout.group_words), np.uint32)
@@ -110,7 +111,7 @@ def pack(layout: Layout, vectors: Floats, graph: Adjacency) -> np.ndarray:
 
 
 class DiskGraph:
-    """The searchable part: codes in memory, groups behind a reader. Any number of threads may search it at once."""
+    """A searchable graph: PQ codes in memory and node groups behind a reader. Safe for concurrent searches."""
 
     def __init__(self, layout: Layout, books: Floats, codes: np.ndarray, groups: NodeGroups, kept_groups: int) -> None:
         self._placing = layout.placing
@@ -123,8 +124,11 @@ class DiskGraph:
         self._kept: np.ndarray | None = None
 
     def walk(self, queries: Floats, list_size: int, beam: int, is_distance: bool, advance: Advance) -> Walk:
-        """Walks of queries (q, dim) that kept `list_size` nodes each, to their ends. `advance` is the kernel `step`, in
-        the form that suits the caller: numba takes more memory than the codes of a million vectors."""
+        """Run beam searches for `queries` (q, dim) to completion, with `list_size` candidates each.
+
+        `advance` is the `step` kernel, compiled or not as the caller chooses: numba uses more memory than the codes of
+        a million vectors.
+        """
         asked = Asked(queries, self._tables(queries, is_distance), is_distance)
         walk = begun(len(queries), len(self._codes), min(list_size, len(self._codes)), beam)
         walk.distances[:, 0] = asked.tables[:, np.arange(len(self._books)), self._codes[0]].sum(axis=1)
@@ -151,7 +155,7 @@ class DiskGraph:
         return walk
 
     def _fetch(self, walk: Walk, records: Records, buffers: Sequence[memoryview]) -> None:
-        """Read the frontier's groups that are not kept, each once, and say where the records are."""
+        """Read the frontier's uncached groups, each once, and store the record offsets in `records.starts`."""
         placing, frontier = self._placing, walk.frontier
         wanted = np.arange(frontier.shape[1]) < walk.frontier_counts[:, None]
         away = np.nonzero(wanted & (frontier >= records.kept_count))
@@ -162,7 +166,7 @@ class DiskGraph:
             records.starts[away] = slots * placing.group_words + nodes % placing.group_nodes * placing.record_words
 
     def _kept_words(self) -> np.ndarray:
-        """The groups near the entry, read at the first search. Two threads may both read them."""
+        """Return the cached groups near the entry point, reading them on first use. Two threads may both read."""
         if self._kept is None:
             kept = self._groups.first(self._kept_groups).reshape(-1)
             kept.flags.writeable = False
@@ -170,7 +174,7 @@ class DiskGraph:
         return self._kept
 
     def _tables(self, queries: Floats, is_distance: bool) -> Floats:
-        """What each code of each part adds to a query's distance, less what is the same for all, (q, m, 256)."""
+        """Return the PQ distance tables (q, m, 256), omitting the term that is constant per query."""
         part_count, _, width = self._books.shape
         padded = np.zeros((len(queries), part_count * width), np.float32)
         padded[:, : queries.shape[1]] = queries

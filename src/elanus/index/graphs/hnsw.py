@@ -1,15 +1,15 @@
-"""HNSW: faiss's graph over the vectors themselves (Malkov, Yashunin 2016, "Efficient and robust approximate nearest
-neighbor search using Hierarchical Navigable Small World graphs"); those of a narrow type as they are stored.
+"""HNSW, using faiss's graph over the raw vectors. Narrow types such as float16 keep their stored precision.
 
-The types beside it have the same graph over codes: it is built over the vectors, and its storage exchanged.
+See Malkov, Yashunin 2016, "Efficient and robust approximate nearest neighbor search using Hierarchical Navigable Small
+World graphs". The quantized variants share this graph: it is built on the vectors, and its storage is then replaced.
 
-Builds and searches read vectors at random, so that memory bandwidth is what they cost. Where a byte for each number
-tells neighbours apart as well, the graph is built and walked over such codes, and the few rows that are left are
-ranked by their vectors, which stand behind it in the file. Where halves do, the graph is built over these, and walked
-over the vectors.
+Builds and searches read vectors at random, so they are bound by memory bandwidth. If 8-bit scalar quantization (SQ8)
+separates neighbours well enough, the graph is built and traversed on SQ8 codes, and the few remaining candidates are
+reranked by the raw vectors, which follow the graph in the file. If only float16 is precise enough, the graph is built
+on float16 and traversed on the raw vectors.
 
-COSINE is inner product over normalised vectors. Search parameters are faiss objects, built once per `ef` and shared:
-faiss only reads them.
+COSINE is inner product over normalized vectors. Search parameters are faiss objects, created once per `ef` and shared,
+since faiss only reads them.
 """
 
 from __future__ import annotations
@@ -55,21 +55,21 @@ EF_MIN_DEFAULT: Final = 48
 EF_CACHE_MAX: Final = 256
 EF_RATIOS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64)
 EF_MARGIN: Final = 1.1
-"""Factor on the calibrated ef: real queries may be harder than samples of the data."""
+"""Safety factor on the calibrated ef, since real queries may be harder than the samples."""
 EF_PER_RANK_FALLBACK: Final = 3.0
 
 BYTES: Final = "BYTE"
 SCAFFOLDS: Final = (BYTES, "FP16")
-"""Codes that a graph may be built over in the place of floats, the fastest first."""
+"""Quantizations that a graph may be built on instead of float32, fastest first."""
 WALKED: Final = "walked"
-"""The parameter of a file that says over which codes the graph is walked, where the vectors stand behind it."""
+"""The trailer parameter that names the quantization used for traversal, if raw vectors follow for reranking."""
 WALKED_FACTOR: Final = 0.7
-"""What a visit costs there, where one over floats costs 1."""
+"""The cost of visiting an SQ8 node, relative to float32."""
 SCAFFOLD_SAMPLE_ROWS: Final = 4096
 SCAFFOLD_PROBES: Final = 256
 SCAFFOLD_VALUE_MAX: Final = 60000.0
 SCAFFOLD_RATIO_MIN: Final = 20.0
-"""How much farther than a code moves a vector its nearest neighbour must be."""
+"""The minimum ratio of nearest-neighbour distance to quantization error."""
 
 SEARCH_US: Final = 40.0
 EF_US: Final = 0.3
@@ -78,14 +78,14 @@ EF_DIMENSION_US: Final = 0.005
 
 
 class FloatGraph:
-    """A mapped graph over floats, or over codes of them."""
+    """A memory-mapped graph over float vectors or their quantized codes."""
 
     def __init__(self, data: memoryview, trailer: Trailer) -> None:
         self._index, self._alive = map_beside(data) if WALKED in trailer.params else map_faiss(data)
         self._normalises = trailer.metric is Metric.COSINE
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
-        """The k nearest rows that faiss finds."""
+        """Return faiss's approximate k nearest rows."""
         queries = normalised(queries) if self._normalises else np.ascontiguousarray(queries, np.float32)
         scores = np.empty((len(queries), k), np.float32)
         rows = np.empty((len(queries), k), np.int64)
@@ -94,13 +94,13 @@ class FloatGraph:
         return BestRows(scores, rows)
 
     def byte_codes(self) -> ByteCodes:
-        """What a graph over bytes is walked over."""
+        """Return the SQ8 codes of a graph that is traversed on them."""
         downcast = library().downcast_index
         return ByteCodes.of(downcast(downcast(self._index.base_index).storage), self)
 
 
 class HnswIndex(ByteCoded):
-    """A mapped file of one of the types."""
+    """A memory-mapped index of any HNSW type."""
 
     def __init__(self, kind: HnswType, data: memoryview) -> None:
         trailer = read_trailer(data)
@@ -121,7 +121,7 @@ class HnswIndex(ByteCoded):
             self.byte_codes = self._graph.byte_codes()
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract. With a mask, faiss walks the graph as without one and reports the kept rows it met."""
+        """Search the graph. A mask does not affect faiss's traversal; it only filters the visited rows."""
         width = self.dimension // 8 if self._is_binary else self.dimension
         check(queries.shape[1] == width, "queries and vectors differ in dimension")
         ef = self._ef(k, params)
@@ -129,7 +129,7 @@ class HnswIndex(ByteCoded):
         return self._graph.search(queries, k, asked)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract. Of JACCARD as many as the calibration calls for, and all that a larger ef looks at."""
+        """Return the candidate count. JACCARD uses the calibrated count, or the given ef if that is larger."""
         if self.scores_exactly:
             return k
         if self._is_binary and CANDIDATES not in params:
@@ -137,7 +137,7 @@ class HnswIndex(ByteCoded):
         return candidate_count(k, params, self._trailer.params)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """ef and candidates from the file's calibration; of a larger ef as much more as the rank calls for."""
+        """Choose ef and the candidate count from the calibration. A larger given ef is scaled up for `rank`."""
         needed = self._needed_ef(rank)
         given = self._given(params)
         if given:
@@ -148,7 +148,6 @@ class HnswIndex(ByteCoded):
         return {**params, "ef": max(needed, wanted), CANDIDATES: wanted}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """See the constants."""
         degree = int(self._trailer.params["M"]) / 16
         visit_us = EF_US + EF_DIMENSION_US * self.dimension * degree
         if self._is_binary:
@@ -157,7 +156,7 @@ class HnswIndex(ByteCoded):
 
     def _ef(self, k: int, params: SearchParams) -> int:
         wanted = self._given(params) or max(EF_MIN_DEFAULT, self._given(self.params_for(k, k, {})))
-        return max(k, min(wanted, self.row_count))  # faiss takes memory for as many as it is told
+        return max(k, min(wanted, self.row_count))  # faiss allocates memory in proportion to ef
 
     def _needed_ef(self, rank: int) -> int:
         found = self._needed.get(rank)
@@ -183,13 +182,13 @@ class HnswIndex(ByteCoded):
         asked = walk(ef, chosen)
         if not self._is_walked:
             return asked
-        # faiss rounds the product with k down.
+        # faiss truncates k * k_factor.
         factor = (_ranked(k, ef) + 0.5) / k
         return library().IndexRefineSearchParameters(k_factor=factor, base_index_params=asked)
 
 
 class HnswType(Declaration):
-    """Base of the types."""
+    """The base class of the HNSW index types."""
 
     data_types = FLOAT_TYPES | LIST_TYPES | {DataType.INT8_VECTOR}
     metrics = FLOAT_METRICS
@@ -199,29 +198,29 @@ class HnswType(Declaration):
     search_parameters: tuple[Parameter, ...] = (EF,)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Whether the graph stands over something else than the vectors."""
+        """Return whether the graph stores quantized codes instead of the raw vectors."""
         return True
 
     def cost_factor(self, params: Mapping[str, Setting]) -> float:
-        """What a visit costs, where one over floats costs 1."""
+        """Return the cost of visiting a node, relative to float32."""
         return 1.0
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
-        """A faiss index that holds the codes of all vectors, row by row; None for the vectors themselves."""
+        """Return a faiss index with the codes of all vectors in row order, or None to store the raw vectors."""
         raise NotImplementedError
 
     def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """The parameters as that many rows allow them."""
+        """Adjust the parameters to what `row_count` rows can support."""
         return params
 
     def check_search(self, params: SearchParams, k: int) -> None:
-        """ef must hold k rows."""
+        """Require ef to be at least k."""
         ef = params.get("ef", k)
         if isinstance(ef, int) and ef < k:
             raise SearchParameterError(f"ef({ef}) should be larger than k({k})")
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """The graph over all vectors, calibrated."""
+        """Build and calibrate the graph."""
         metric = resolved.metric or Metric.COSINE
         values = np.ascontiguousarray(vectors, np.float32)
         if metric is Metric.COSINE:
@@ -242,11 +241,10 @@ class HnswType(Declaration):
         return (write_beside if WALKED in trailer.params else write_over)(graph, values, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Maps the file."""
         return HnswIndex(self, data)
 
     def _efforts(self, graph: Any, values: Floats, trailer: Trailer) -> tuple[Effort, ...]:
-        # Values are normalised already, so inner product orders them as the cosine does.
+        # The vectors are already normalized, so inner product gives the same order as cosine.
         plain = Metric.IP if trailer.metric is Metric.COSINE else trailer.metric
         is_coded, is_walked = self.is_coded(trailer.params), WALKED in trailer.params
         column = Vectors(values)
@@ -254,7 +252,7 @@ class HnswType(Declaration):
         def search(queries: np.ndarray, k: int, ef: int) -> BestRows:
             if is_coded:
                 return BestRows(*graph.search(queries, k, params=walk(ef)))
-            # The graph stands on what it was built over: it finds the same neighbourhood, and floats order it.
+            # The graph still uses its build-time codes: it finds the same neighbourhood, then floats rerank it.
             count = _ranked(k, ef) if is_walked else max(k, ef)
             met = graph.search(queries, count, params=walk(ef))[1]
             return best_among(column, queries, k, plain, met)
@@ -263,14 +261,14 @@ class HnswType(Declaration):
 
 
 class Hnsw(HnswType):
-    """HNSW itself, the one of them that takes binary vectors, too."""
+    """The HNSW index type, the only one of the family that also supports binary vectors."""
 
     name = "HNSW"
     data_types = HnswType.data_types | {DataType.BINARY_VECTOR}
     metrics = FLOAT_METRICS | GRAPH_METRICS
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """The graph over all vectors, calibrated."""
+        """Build and calibrate the graph."""
         if resolved.metric not in GRAPH_METRICS:
             return super().build(resolved, vectors, threads)
         row_count, width = vectors.shape
@@ -278,25 +276,25 @@ class Hnsw(HnswType):
         return build_bits(trailer, vectors, threads, _ladder)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """With the code that holds the field's numbers."""
+        """Resolve with the scalar quantizer that matches the field's storage type."""
         return natively_coded(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Halves of normalised vectors are near them, no more."""
+        """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
         return "code" in params
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
-        """Floats, or scalar codes of the stored type."""
+        """Store float32, or scalar codes of the field's storage type."""
         return scalar_codes(values, metric, str(params["code"])) if "code" in params else None
 
 
 def _ladder(rank: int) -> Sequence[int]:
-    """Values of ef to try for that many rows."""
+    """Return the values of ef to try when calibrating for `rank`."""
     return [math.ceil(rank * ratio) for ratio in EF_RATIOS]
 
 
 def _over(graph: Any, codes: Any, trailer: Trailer) -> Any:
-    """The same graph over codes; `codes` must outlive it."""
+    """Return the same graph with `codes` as its storage. `codes` must outlive it."""
     index = library().IndexHNSWFlat()
     index.d, index.ntotal, index.metric_type = trailer.dimension, trailer.row_count, graph.metric_type
     index.is_trained = True
@@ -306,13 +304,12 @@ def _over(graph: Any, codes: Any, trailer: Trailer) -> Any:
 
 
 def _ranked(k: int, ef: int) -> int:
-    """How many of the nearest rows by bytes are ranked by their vectors, so that the k nearest are among them; no more
-    than the walk keeps in mind anyway, if that is enough."""
+    """Return how many SQ8 candidates to rerank so that they contain the k nearest; at most ef if that suffices."""
     return min(2 * k, max(ef, k + k // 4))
 
 
 def _graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str | None) -> Any:
-    """The graph over codes of these vectors, or over themselves."""
+    """Build the graph on vectors quantized as `code`, or on the raw vectors if it is None."""
     faiss = library()
     degree = int(params["M"])
     if code is None:
@@ -327,8 +324,7 @@ def _graph(values: Floats, metric: int, params: Mapping[str, Setting], code: str
 
 
 def _scaffold(values: Floats) -> str | None:
-    """The first of the codes that moves vectors by much less than what lies between them and their nearest neighbours,
-    judged on a sample."""
+    """Return the first of `SCAFFOLDS` whose error on a sample is far below the nearest-neighbour distance."""
     step = max(1, len(values) // SCAFFOLD_SAMPLE_ROWS)
     sample = np.ascontiguousarray(values[::step][:SCAFFOLD_SAMPLE_ROWS])
     if len(sample) < 2:

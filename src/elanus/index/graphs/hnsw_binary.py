@@ -1,9 +1,9 @@
-"""HNSW over binary vectors: faiss's graph by the number of bits in which two vectors differ.
+"""HNSW over binary vectors: faiss's graph under Hamming distance.
 
-JACCARD divides that number by how many bits either has. Rows near a query share most of its bits, and so have about as
-many as it: what is near by JACCARD is near by HAMMING, in nearly the same order. So the same graph serves it as one
-over codes does: HAMMING chooses candidates, which are scored by JACCARD. The build measures how many there must be
-(`calibrate`); where no number is enough, searches are exact.
+JACCARD divides the Hamming distance by the size of the union. Rows near a query share most of its bits and so have
+about the same bit count, which makes the JACCARD order nearly the same as the HAMMING order. The same graph therefore
+serves JACCARD like a quantized index: HAMMING selects the candidates and JACCARD rescores them. The build measures how
+many candidates are needed (`calibrate`). If no number is enough, searches use brute force.
 """
 
 from __future__ import annotations
@@ -27,25 +27,24 @@ from elanus.model.types import Metric
 GRAPH_METRICS: Final = frozenset({Metric.HAMMING, Metric.JACCARD})
 VISIT_US: Final = 0.8
 VISIT_BIT_US: Final = 0.0005
-"""Cost of each candidate that a search keeps in mind, and of each of its bits. Measured at 20k rows of 128 to 3072
-bits."""
+"""Cost per entry of the candidate list, and per bit of it. Measured on 20k rows of 128 to 3072 bits."""
 _ROW_BITS: Final = 32
 _NOTHING: Final = np.iinfo(np.int64).max
 
 
 class BitGraph:
-    """A mapped graph; scores are numbers of differing bits."""
+    """A memory-mapped binary graph. Scores are Hamming distances."""
 
     def __init__(self, data: memoryview) -> None:
         self._index, self._alive = map_faiss(data, is_binary=True)
 
     def search(self, queries: np.ndarray, k: int, parameters: Any) -> BestRows:
-        """The k nearest rows that faiss finds, equal ones by row: all that it kept in mind are looked at for that."""
+        """Return faiss's approximate k nearest rows. All ef candidates are fetched, so that ties break by row."""
         return nearest_bits(self._index, np.ascontiguousarray(queries, np.uint8), k, parameters)
 
 
 def nearest_bits(index: Any, queries: Bytes, k: int, parameters: Any) -> BestRows:
-    """As `BitGraph.search`."""
+    """Search a faiss binary graph as `BitGraph.search` does."""
     distances, rows = index.search(queries, max(k, parameters.efSearch), params=parameters)
     keys = np.where(rows < 0, _NOTHING, (distances.astype(np.int64) << _ROW_BITS) | rows)
     keys = np.sort(keys, axis=1)[:, :k]
@@ -61,7 +60,7 @@ def _unpacked(keys: npt.NDArray[np.int64]) -> BestRows:
 def build_bits(
     trailer: Trailer, values: Bytes, threads: int, ladder: Callable[[int], Sequence[int]]
 ) -> Sequence[memoryview]:
-    """The file: the graph over all vectors (n, dim / 8), calibrated with the efforts of `ladder`."""
+    """Build a graph over `values` (n, dim / 8), calibrate it with the efforts of `ladder`, and return its file."""
     values = np.ascontiguousarray(values, np.uint8)
     with threads_set(threads):
         index = _graph(values, trailer.params)

@@ -1,5 +1,7 @@
-"""HNSW_PQ: the graph over product codes: each vector cut into `m` parts of `nbits` each (Jégou, Douze, Schmid 2011,
-"Product quantization for nearest neighbor search")."""
+"""HNSW_PQ: HNSW over product-quantized vectors, each split into `m` subvectors of `nbits` bits.
+
+See Jégou, Douze, Schmid 2011, "Product quantization for nearest neighbor search".
+"""
 
 from __future__ import annotations
 
@@ -27,23 +29,23 @@ BITS: Final = IntegerParameter("nbits", 1, 24, 8)
 
 
 class HnswPq(HnswType):
-    """The type itself."""
+    """The HNSW_PQ index type."""
 
     name = "HNSW_PQ"
     build_parameters: tuple[Parameter, ...] = (M, EF_CONSTRUCTION, PARTS, BITS, REFINE, refine_type("SQ4U"))
     search_parameters = (EF, REFINE_K)
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """`m` must divide the dimension."""
+        """Require `m` to divide the dimension."""
         super().check_field(params, field)
         check_product_code(self.built(params), field)
 
     def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """Fewer bits where there are few rows."""
+        """Reduce `nbits` if there are few rows."""
         return params | {"nbits": code_bits(params["nbits"], row_count)}
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
-        """Product codes."""
+        """Train and fill a product quantizer."""
         parts, bits = int(params["m"]), int(params["nbits"])
         index = library().IndexPQ(values.shape[1], parts, bits, metric)
         index.do_polysemous_training = False

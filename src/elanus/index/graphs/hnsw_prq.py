@@ -1,6 +1,8 @@
-"""HNSW_PRQ: the graph over product codes of which each part is the sum of `nrq` centroids (Babenko, Lempitsky 2015,
-"Tree quantization", and Chen, Guan, Wang 2010, "Approximate nearest neighbor search by residual vector
-quantization")."""
+"""HNSW_PRQ: HNSW over product residual quantization, where each subvector is the sum of `nrq` centroids.
+
+See Babenko, Lempitsky 2015, "Tree quantization", and Chen, Guan, Wang 2010, "Approximate nearest neighbor search by
+residual vector quantization".
+"""
 
 from __future__ import annotations
 
@@ -16,15 +18,17 @@ from elanus.index.scan.refine import PQ_NITER, REFINE, REFINE_K, quiet_clusterin
 
 
 class HnswPrq(HnswPq):
-    """The type itself."""
+    """The HNSW_PRQ index type."""
 
     name = "HNSW_PRQ"
     build_parameters = (M, EF_CONSTRUCTION, PARTS, BITS, IntegerParameter("nrq", 1, 16, 2), REFINE, refine_type())
     search_parameters = (EF, REFINE_K)
 
     def storage(self, values: Floats, metric: int, params: Mapping[str, Setting]) -> Any:
-        """Additive codes, with the norm of what they stand for, so that a distance is a sum over the parts. Codes are
-        chosen part by part: wider beams cost minutes and gain a percent."""
+        """Train and fill an additive quantizer that stores norms, so that a distance is a sum over subvectors.
+
+        Encoding is greedy: wider beams take minutes and gain about one percent.
+        """
         faiss = library()
         parts, bits = int(params["m"]), int(params["nbits"])
         index = faiss.IndexProductResidualQuantizer(

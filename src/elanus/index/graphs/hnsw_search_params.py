@@ -1,7 +1,7 @@
-"""How faiss walks a graph: the parameters of its searches.
+"""faiss search parameters for HNSW traversal.
 
-It keeps the rows that it is going to visit in a list, and looks through all of it at each step, or in a heap. A list is
-as quick while it is short; when it is long, it costs time that grows with the square of its length. Both find the same.
+faiss keeps the nodes to visit either in a list that it scans at every step, or in a heap. A short list is as fast as a
+heap, but its cost grows quadratically with its length. Both give the same results.
 """
 
 from __future__ import annotations
@@ -14,12 +14,11 @@ import numpy as np
 from elanus.index.scan.faiss_kernels import library
 
 WIDE_EF: Final = 1000
-"""From here on a heap is quicker."""
+"""The ef from which a heap is faster."""
 
 
 def walk(ef: int, chosen: Any = None) -> Any:
-    """Parameters of a search that keeps the `ef` nearest rows in mind, and finds only those that are `chosen`
-    (`kernels.selector`)."""
+    """Return faiss parameters for `ef` candidates, restricted to the rows in the selector `chosen`."""
     faiss = library()
     if chosen is None:
         return faiss.SearchParametersHNSW(efSearch=ef, bounded_queue=ef < WIDE_EF)
@@ -28,7 +27,7 @@ def walk(ef: int, chosen: Any = None) -> Any:
 
 @cache
 def _heap_minds_choice() -> bool:
-    """Whether this faiss has a heap and finds chosen rows only. Older ones find all."""
+    """Return whether this faiss version honours the selector in heap mode. Older versions ignore it."""
     faiss = library()
     origin = np.zeros((1, 1), np.float32)
     graph = faiss.IndexHNSWFlat(1, 2)

@@ -1,8 +1,9 @@
-"""Inverted lists: vectors, or codes of them, in lists, one per k-means centroid; a search reads the `nprobe` nearest
-lists (Sivic, Zisserman 2003, "Video Google"). What one type differs in from the others is its codes.
+"""The base of IVF indexes: one list of vectors or codes per k-means centroid; a search scans the `nprobe` nearest.
 
-There are never more lists than vectors: a definition's `nlist` is capped when a small segment is built, and a search's
-`nprobe` is capped at the number of lists.
+See Sivic, Zisserman 2003, "Video Google". The IVF types differ only in their quantization.
+
+There are never more lists than vectors: `nlist` is capped when a small segment is built, and `nprobe` is capped at the
+number of lists.
 """
 
 from __future__ import annotations
@@ -28,9 +29,9 @@ from elanus.model.types import Metric
 
 NPROBE_DEFAULT: Final = 8
 NPROBE_MARGIN: Final = 1.3
-"""Factor on the calibrated nprobe, and on the candidates: where few lists are read, one more or less tells."""
+"""Safety factor on the calibrated nprobe and candidate count. With few lists, one more or less matters."""
 ROWS_READ_PER_RANK: Final = 8
-"""Far beyond the calibrated ranks, lists with at least this many rows for each one wanted are read."""
+"""Far beyond the calibrated ranks, a search scans at least this many rows per row requested."""
 TRAIN_SEED: Final = 1234
 
 NLIST: Final = IntegerParameter("nlist", 1, 65536, 128)
@@ -38,12 +39,12 @@ NPROBE: Final = IntegerParameter("nprobe", 1, 65536, NPROBE_DEFAULT)
 
 SEARCH_US: Final = 15.0
 CENTROID_NS: Final = 0.15
-"""Cost of one query: SEARCH_US, CENTROID_NS for each float of a centroid, and `IvfType.row_ns` for each row read."""
+"""Cost of one query: SEARCH_US, CENTROID_NS per centroid dimension, and `IvfType.row_ns` per row scanned."""
 
 
 @dataclass(frozen=True)
 class Lists:
-    """What an empty index is made from. `metric` is faiss's number, `quantizer` its index of centroids."""
+    """The arguments for creating an empty IVF index. `metric` is faiss's enum, `quantizer` the centroid index."""
 
     quantizer: Any
     dimension: int
@@ -54,7 +55,7 @@ class Lists:
 
 
 class IvfType(Declaration):
-    """Base of the types."""
+    """The base class of the IVF index types."""
 
     data_types = FLOAT_TYPES
     metrics = FLOAT_METRICS
@@ -63,31 +64,31 @@ class IvfType(Declaration):
     search_parameters: tuple[Parameter, ...] = (NPROBE,)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Whether lists hold something else than the vectors."""
+        """Return whether the lists hold quantized codes instead of the raw vectors."""
         return True
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
-        """Cost of each row in a list that is read."""
+        """Return the nanoseconds to scan one row."""
         raise NotImplementedError
 
     def empty(self, lists: Lists) -> Any:
-        """A faiss index to be trained and filled."""
+        """Create an untrained, empty faiss index."""
         raise NotImplementedError
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
-        """Rows that training needs beside one for each list."""
+        """Return the minimum number of training rows, apart from needing one per list."""
         return 1
 
     def search_parameters_of(self, nprobe: int, chosen: Any, params: SearchParams) -> Any:
-        """faiss's search parameters; `chosen` is a selector or None."""
+        """Return faiss's search parameters. `chosen` is a selector or None."""
         return library().SearchParametersIVF(nprobe=nprobe, sel=chosen)
 
     def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """The parameters as that many rows allow them."""
+        """Adjust the parameters to what `row_count` rows can support."""
         return params | {"nlist": max(1, min(int(params["nlist"]), row_count))}
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Centroids from a sample, then all vectors into their lists, calibrated."""
+        """Train the centroids on a sample, assign all vectors to lists, and calibrate."""
         metric = resolved.metric or Metric.COSINE
         values = normalised(vectors) if metric is Metric.COSINE else np.ascontiguousarray(vectors, np.float32)
         params = self.fitted(resolved.params, len(values))
@@ -98,7 +99,6 @@ class IvfType(Declaration):
         return write(index, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Maps the file."""
         return IvfIndex(self, data)
 
     def _filled(self, values: Floats, trailer: Trailer) -> Any:
@@ -123,20 +123,20 @@ class IvfType(Declaration):
             return BestRows(*index.search(queries, k, params=self.search_parameters_of(nprobe, None, {})))
 
         steps = sorted({min(count, max(1, round(1.5**step))) for step in range(28)})
-        # Values are normalised already, so inner product orders them as the cosine does.
+        # The vectors are already normalized, so inner product gives the same order as cosine.
         plain = Metric.IP if trailer.metric is Metric.COSINE else trailer.metric
         return calibrate(search, sample_dense(values, plain), lambda rank: steps, coded)
 
 
 class Probes(NamedTuple):
-    """How many of the lists are to be read, by the calibration of a file."""
+    """Chooses nprobe from an index file's calibration."""
 
     efforts: Sequence[Effort]
     list_count: int
     row_count: int
 
     def needed(self, k: int, rank: int, params: SearchParams) -> int:
-        """As `contract.VectorIndex.params_for`: of a larger nprobe as much more as the rank calls for."""
+        """Return nprobe for `contract.VectorIndex.params_for`. A larger given nprobe is scaled up for `rank`."""
         needed, given = self._of(rank), params.get("nprobe", 1)
         scaled = given * max(1.0, needed / self._of(k)) if isinstance(given, int) else 1
         return min(self.list_count, math.ceil(max(needed, scaled)))
@@ -147,7 +147,7 @@ class Probes(NamedTuple):
 
 
 class IvfIndex:
-    """A mapped file of one of the types."""
+    """A memory-mapped index of any IVF type."""
 
     def __init__(self, kind: IvfType, data: memoryview) -> None:
         trailer = read_trailer(data)
@@ -163,7 +163,7 @@ class IvfIndex:
         self.size_bytes = len(data)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract. A mask is applied inside the lists that are read."""
+        """Search the nearest lists, applying the mask within them."""
         check(queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
         is_cosine = self.metric is Metric.COSINE
         queries = normalised(queries) if is_cosine else np.ascontiguousarray(queries, np.float32)
@@ -171,16 +171,15 @@ class IvfIndex:
         wanted = self._kind.search_parameters_of(self._nprobe(params), chosen, params)
         scores, rows = self._index.search(queries, k, params=wanted)
         if not self.scores_exactly:
-            # Where all codes of a list are alike, the tables of a fast scan are scaled by nothing.
+            # If all codes in a list are equal, the fast-scan tables have a zero scale and produce NaN.
             np.nan_to_num(scores, copy=False, nan=0.0, posinf=np.inf, neginf=-np.inf)
         return BestRows(scores, rows)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         return k if self.scores_exactly else candidate_count(k, params, self._trailer.params)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """nprobe and candidates from the file's calibration."""
+        """Choose nprobe and the candidate count from the calibration."""
         efforts = self._trailer.efforts
         nprobe = Probes(efforts, self._list_count, self.row_count).needed(k, rank, params)
         if self.scores_exactly:
@@ -189,7 +188,6 @@ class IvfIndex:
         return {**params, "nprobe": nprobe, CANDIDATES: wanted}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """See the constants."""
         read = self.row_count * self._nprobe(params) / self._list_count
         rows_ns = read * self._kind.row_ns(self.dimension, self._trailer.params)
         return SEARCH_US + (self._list_count * self.dimension * CENTROID_NS + rows_ns) / 1000

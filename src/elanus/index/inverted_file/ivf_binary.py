@@ -1,7 +1,7 @@
-"""BIN_IVF_FLAT: binary vectors in lists, one per centroid (k-means over the bits, rounded back to bits); a search reads
-the lists whose centroids are nearest by its own metric.
+"""BIN_IVF_FLAT: IVF over binary vectors.
 
-The file holds arrays, row numbers and vectors in the order of the lists:
+Centroids come from k-means over the bits, rounded back to bits. A search scans the lists whose centroids are nearest
+under its own metric. The file holds these arrays, with rows and vectors in list order:
 
     centroids uint8 (lists, width), offsets int64 (lists + 1), rows int32 (n), vectors uint8 (n, width)
 """
@@ -33,12 +33,14 @@ ROW_NS: Final = 1.5
 WORD_NS: Final = 0.4
 PLAIN_FACTOR: Final = 10.0
 COMPILED_BYTES_MIN: Final = 512 * KIB
-"""Cost of one query; for each row or centroid that is compared, and each 64 bits of it; how much more without numba.
-Measured at 20k rows of 384 bits. A smaller file is not worth the memory that numba takes: see `Kernel.now`."""
+"""Cost per query, per row or centroid compared, and per 64 bits of it; and the slowdown without numba.
+
+Measured on 20k rows of 384 bits. A file below COMPILED_BYTES_MIN does not justify numba's memory: see `Kernel.now`.
+"""
 
 
 class BinaryLists:
-    """The lists themselves: what is built, and what is mapped."""
+    """The IVF lists, either freshly built or memory-mapped."""
 
     def __init__(self, arrays: Mapping[str, npt.NDArray[Any]]) -> None:
         rows, offsets = arrays["rows"].view(), arrays["offsets"].view()
@@ -47,11 +49,11 @@ class BinaryLists:
 
     @property
     def count(self) -> int:
-        """How many they are."""
+        """The number of lists."""
         return len(self._lists.centroids)
 
     def search(self, queries: Bytes, k: int, nprobe: int, metric: Metric, keep: np.ndarray | None) -> BestRows:
-        """The k best kept rows of the nearest lists, for every query (q, width)."""
+        """Return the top k rows within `keep` from the nearest lists, for each query (q, width)."""
         kept = np.empty(0, np.uint8) if keep is None else keep.view(np.uint8)
         wanted = BitsWanted(min(k, len(self._lists.rows)), nprobe, metric is Metric.JACCARD, kept)
         answer = empty_answer(len(queries), k, metric)
@@ -65,7 +67,7 @@ class BinaryLists:
 
 
 def _words(vectors: Bytes) -> npt.NDArray[Any]:
-    """Vectors as words, where they are whole ones; never writable (a kernel is compiled for either kind)."""
+    """View the vectors as 64-bit words if possible. Read-only, as numba compiles separately for writable arrays."""
     words = np.ascontiguousarray(vectors)
     words = words.view(np.uint64) if words.shape[1] % 8 == 0 else words.view()
     words.flags.writeable = False
@@ -73,7 +75,7 @@ def _words(vectors: Bytes) -> npt.NDArray[Any]:
 
 
 class BinIvfFlatIndex:
-    """A mapped file."""
+    """A memory-mapped BIN_IVF_FLAT index."""
 
     index_type = "BIN_IVF_FLAT"
     scores_exactly = True
@@ -89,23 +91,21 @@ class BinIvfFlatIndex:
         self.size_bytes = len(data)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract; queries are uint8 (q, dim / 8)."""
+        """Search the nearest lists. Queries are uint8 (q, dim / 8)."""
         check(8 * queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
         keep = None if mask is None else mask.keep
         nprobe = self._nprobe(params)
         return self._lists.search(np.ascontiguousarray(queries, np.uint8), k, nprobe, self.metric, keep)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """nprobe from the file's calibration."""
+        """Choose nprobe from the calibration."""
         probes = Probes(self._efforts, self._list_count, self.row_count)
         return {**params, "nprobe": probes.needed(k, rank, params)}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """See the constants."""
         nprobe = self._nprobe(params)
         rows = self._list_count + 2 * self.row_count * nprobe / self._list_count
         compiled_us = SEARCH_US + rows * (self.dimension / 64 * WORD_NS + ROW_NS) / 1000
@@ -117,7 +117,7 @@ class BinIvfFlatIndex:
 
 
 class BinIvfFlat(Declaration):
-    """The type itself."""
+    """The BIN_IVF_FLAT index type."""
 
     name = "BIN_IVF_FLAT"
     data_types = frozenset({DataType.BINARY_VECTOR})
@@ -127,7 +127,7 @@ class BinIvfFlat(Declaration):
     search_parameters = (NPROBE,)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Centroids from a sample, then all vectors into their lists, calibrated."""
+        """Train the centroids on a sample, assign all vectors to lists, and calibrate."""
         values = np.ascontiguousarray(vectors, np.uint8)
         row_count, width = values.shape
         list_count = max(1, min(int(resolved.params["nlist"]), row_count))
@@ -139,12 +139,11 @@ class BinIvfFlat(Declaration):
         return write_arrays(arrays, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Maps the file."""
         return BinIvfFlatIndex(data)
 
 
 def _clustered(values: Bytes, list_count: int) -> dict[str, npt.NDArray[Any]]:
-    """The file's arrays."""
+    """Cluster the vectors and return the file's arrays."""
     faiss = library()
     width = values.shape[1]
     coarse = faiss.IndexBinaryFlat(8 * width)

@@ -1,4 +1,4 @@
-"""IVF_FLAT: the vectors themselves in lists; those of a narrow type as they are stored."""
+"""IVF_FLAT: IVF over the raw vectors. Narrow types such as float16 keep their stored precision."""
 
 from __future__ import annotations
 
@@ -18,25 +18,24 @@ CODE_NS: Final = 0.13
 
 
 class IvfFlat(IvfType):
-    """The type itself."""
+    """The IVF_FLAT index type."""
 
     name = "IVF_FLAT"
     data_types = FLOAT_TYPES | LIST_TYPES
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """With the code that holds the field's numbers."""
+        """Resolve with the scalar quantizer that matches the field's storage type."""
         return natively_coded(super().resolve(params, field), field)
 
     def is_coded(self, params: Mapping[str, Setting]) -> bool:
-        """Halves of normalised vectors are near them, no more."""
+        """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
         return "code" in params
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
-        """As long as it takes to compare each float, or its code."""
         return dimension * (CODE_NS if "code" in params else FLOAT_NS)
 
     def empty(self, lists: Lists) -> Any:
-        """Floats, or scalar codes of the stored type."""
+        """Store float32, or scalar codes of the field's storage type."""
         faiss = library()
         if "code" not in lists.params:
             return faiss.IndexIVFFlat(lists.quantizer, lists.dimension, lists.count, lists.metric)

@@ -1,5 +1,7 @@
-"""IVF_PQ: what is left of a vector after its centroid, cut into `m` parts of `nbits` each (Jégou, Douze, Schmid 2011,
-"Product quantization for nearest neighbor search", section IV)."""
+"""IVF_PQ: IVF with each vector's residual product-quantized into `m` subvectors of `nbits` bits.
+
+See Jégou, Douze, Schmid 2011, "Product quantization for nearest neighbor search", section IV.
+"""
 
 from __future__ import annotations
 
@@ -15,36 +17,35 @@ from elanus.model.schema import FieldSchema
 
 PART_NS: Final = 2.5
 LIST_SHARE_NS: Final = 2.0
-"""Cost of a row: for each part of its code, and once."""
+"""Cost of a row: per subvector, plus its share of the per-list work."""
 
 
 class IvfPq(IvfType):
-    """The type itself."""
+    """The IVF_PQ index type."""
 
     name = "IVF_PQ"
     build_parameters = (NLIST, IntegerParameter("m", 1, 65536), IntegerParameter("nbits", 1, 24, 8))
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """`m` must be there and divide the dimension."""
+        """Require `m`, which must divide the dimension."""
         super().check_field(params, field)
         if "m" not in params:
             raise IndexParameterError("param 'm' not exist in json")
         check_product_code(self.built(params), field)
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
-        """As long as it takes to look up each part of a code, and a share of the list's own work."""
         return int(params["m"]) * PART_NS + LIST_SHARE_NS
 
     def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
-        """Fewer bits where there are few rows."""
+        """Also reduce `nbits` if there are few rows."""
         return super().fitted(params, row_count) | {"nbits": code_bits(params["nbits"], row_count)}
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
-        """One for each centroid of a part."""
+        """Require one row per PQ centroid."""
         return int(2 ** int(params["nbits"]))
 
     def empty(self, lists: Lists) -> Any:
-        """Codes of residuals."""
+        """Store PQ codes of the residuals."""
         parts, bits = int(lists.params["m"]), int(lists.params["nbits"])
         index = library().IndexIVFPQ(lists.quantizer, lists.dimension, lists.count, parts, bits, lists.metric)
         quiet_clustering(index.pq.cp)

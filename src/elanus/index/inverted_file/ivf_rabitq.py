@@ -1,6 +1,8 @@
-"""IVF_RABITQ: one bit for each number of a vector, rotated at random, and two factors that make the score nearly
-unbiased (Gao, Long 2024, "RaBitQ: quantizing high-dimensional vectors with a theoretical error bound"). Bits are scored
-a block of rows at a time, from tables in registers: a hundred times faster than one by one, with the same recall."""
+"""IVF_RABITQ: one bit per dimension of the randomly rotated vector, plus two factors that nearly unbias the score.
+
+See Gao, Long 2024, "RaBitQ: quantizing high-dimensional vectors with a theoretical error bound". Rows are scored in
+blocks from in-register lookup tables (fast scan): a hundred times faster than one by one, with the same recall.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ BLOCK_ROWS: Final = 32
 
 
 class IvfRabitq(IvfType):
-    """The type itself."""
+    """The IVF_RABITQ index type."""
 
     name = "IVF_RABITQ"
     build_parameters = (NLIST, REFINE, refine_type())
@@ -31,11 +33,10 @@ class IvfRabitq(IvfType):
     )
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
-        """As long as it takes to compare each bit, and to take up the row."""
         return dimension * BIT_NS + ROW_NS
 
     def empty(self, lists: Lists) -> Any:
-        """A rotation, then lists of bits."""
+        """Create a random rotation followed by lists of binary codes."""
         faiss = library()
         bits = faiss.IndexIVFRaBitQFastScan(
             lists.quantizer, lists.dimension, lists.count, lists.metric, BLOCK_ROWS, True, 1
@@ -45,8 +46,10 @@ class IvfRabitq(IvfType):
         return faiss.IndexPreTransform(rotation, bits)
 
     def search_parameters_of(self, nprobe: int, chosen: Any, params: SearchParams) -> Any:
-        """`rbq_bits_query` says into how many bits a query's numbers are rounded; 0 means as many as the tables hold.
-        Milvus's guide calls it `rbq_query_bits`."""
+        """Apply `rbq_bits_query`, the bits per dimension of the quantized query; 0 means as many as the tables hold.
+
+        Milvus's user guide calls it `rbq_query_bits`.
+        """
         faiss = library()
         given = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))
         inner = faiss.IVFRaBitQSearchParameters(nprobe=nprobe, sel=chosen, qb=given if isinstance(given, int) else 0)

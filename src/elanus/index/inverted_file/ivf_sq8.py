@@ -1,4 +1,4 @@
-"""IVF_SQ8: eight bits for each number of a vector, between the least and the largest of its dimension."""
+"""IVF_SQ8: IVF with 8-bit scalar quantization between the minimum and maximum of each dimension."""
 
 from __future__ import annotations
 
@@ -14,16 +14,15 @@ CODE_NS: Final = 0.15
 
 
 class IvfSq8(IvfType):
-    """The type itself."""
+    """The IVF_SQ8 index type."""
 
     name = "IVF_SQ8"
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
-        """As long as it takes to decode each number."""
         return dimension * CODE_NS
 
     def empty(self, lists: Lists) -> Any:
-        """Codes of the vectors, not of what is left after the centroid: decoding is all that a score costs then."""
+        """Quantize the vectors rather than their residuals, so that scoring only needs to decode."""
         code = quantizer("SQ8")
         return library().IndexIVFScalarQuantizer(
             lists.quantizer, lists.dimension, lists.count, code, lists.metric, False

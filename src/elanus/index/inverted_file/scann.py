@@ -1,6 +1,8 @@
-"""SCANN: parts of two numbers in four bits each, scored a block of rows at a time from registers, then the best
-`reorder_k` once more (Guo and others 2020, "Accelerating large-scale inference with anisotropic vector quantization";
-André, Kermarrec, Le Scouarnec 2015, "Cache locality is not enough", for the scan)."""
+"""SCANN: 4-bit PQ over pairs of dimensions, scored by fast scan; the best `reorder_k` rows are then rescored.
+
+See Guo and others 2020, "Accelerating large-scale inference with anisotropic vector quantization", and for the scan
+André, Kermarrec, Le Scouarnec 2015, "Cache locality is not enough".
+"""
 
 from __future__ import annotations
 
@@ -22,14 +24,14 @@ ROW_NS: Final = 10.0
 
 
 class Scann(IvfType):
-    """The type itself. `with_raw_data` is kept and described: a segment has its vectors, whatever it says."""
+    """The SCANN index type. `with_raw_data` is only stored and reported: a segment always has its raw vectors."""
 
     name = "SCANN"
     build_parameters = (NLIST, FlagParameter("with_raw_data", True))
     search_parameters = (NPROBE, IntegerParameter("reorder_k", 1, INT32_MAX))
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """The dimension must be even."""
+        """Require an even dimension."""
         super().check_field(params, field)
         if field.dimension % PART:
             raise IndexParameterError(
@@ -38,21 +40,20 @@ class Scann(IvfType):
             )
 
     def check_search(self, params: SearchParams, k: int) -> None:
-        """reorder_k must hold k rows."""
+        """Require reorder_k to be at least k."""
         reorder = params.get("reorder_k", k)
         if isinstance(reorder, int) and reorder < k:
             raise SearchParameterError(f"reorder_k({reorder}) should be larger than k({k})")
 
     def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
-        """As long as it takes to look up each part of a code, and to take up the row."""
         return dimension / PART * PART_NS + ROW_NS
 
     def training_rows_min(self, params: Mapping[str, Setting]) -> int:
-        """One for each centroid of a part."""
+        """Require one row per PQ centroid."""
         return int(2**BITS)
 
     def empty(self, lists: Lists) -> Any:
-        """Codes of residuals in blocks."""
+        """Store PQ codes in fast-scan blocks."""
         parts = lists.dimension // PART
         index = library().IndexIVFPQFastScan(lists.quantizer, lists.dimension, lists.count, parts, BITS, lists.metric)
         quiet_clustering(index.pq.cp)

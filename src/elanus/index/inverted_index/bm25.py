@@ -1,9 +1,9 @@
-"""BM25: scores of texts, from how often each term stands in them.
+"""BM25 scoring of documents from their term frequencies.
 
-A column holds for each text its terms' counts, as a sparse vector; the sum of a row's counts is the text's length in
-tokens. A query's weights say what its terms are worth, by how few of all texts hold them (`term_weights`). How much of
-its worth a term adds to a text's score depends on its count there and on the text's length beside the mean of all
-texts: both that mean and the weights are of the whole collection at the moment of the search, and come with it.
+A column stores each document's term frequencies as a sparse vector, so the sum of a row is the document's length in
+tokens. A query's weights are its terms' IDF weights (`term_weights`). The fraction of its weight that a term
+contributes depends on its frequency in the document and on the document's length relative to the average. The average
+length and the weights are computed over the whole collection at the read timestamp, and are passed in with the search.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ B: Final = "bm25_b"
 MEAN_LENGTH: Final = "bm25_avgdl"
 """Names of search parameters."""
 SATURATION_DEFAULTS: Final[Mapping[str, float]] = {K1: 1.2, B: 0.75}
-"""Those that an index definition may set."""
+"""Defaults of the parameters that an index definition may set."""
 
 
 class Saturation(NamedTuple):
-    """What a count c of a term adds in a text of length l: `gain` * c / (c + `base` + `slope` * l) times its weight."""
+    """BM25 saturation: frequency c in a document of length l adds weight * `gain` * c / (c + `base` + `slope` * l)."""
 
     gain: float
     base: float
@@ -38,11 +38,11 @@ class Saturation(NamedTuple):
 
     @classmethod
     def of(cls, params: Mapping[str, object]) -> Saturation:
-        """By `K1`, `B` and `MEAN_LENGTH` among the parameters."""
+        """Derive the coefficients from the `K1`, `B` and `MEAN_LENGTH` parameters."""
         k1, b, mean_length = (params.get(name) for name in (K1, B, MEAN_LENGTH))
         check(
             isinstance(k1, float) and isinstance(b, float) and isinstance(mean_length, float) and mean_length > 0,
-            "a search of texts does not say how they are scored",
+            "a BM25 search lacks its scoring parameters",
         )
         assert isinstance(k1, float)
         assert isinstance(b, float)
@@ -50,7 +50,7 @@ class Saturation(NamedTuple):
         return cls(k1 + 1, k1 * (1 - b), k1 * b / mean_length)
 
     def added(self, counts: npt.NDArray[np.float32], lengths: npt.NDArray[np.float32]) -> npt.NDArray[np.float64]:
-        """The share of a term's weight for each count and the length of its text."""
+        """Return the factor on a term's weight for each pair of frequency and document length."""
         wide = counts.astype(np.float64)
         return np.asarray(self.gain * wide / (wide + (self.base + self.slope * lengths.astype(np.float64))))
 
@@ -58,15 +58,17 @@ class Saturation(NamedTuple):
 def term_weights(
     counts: npt.NDArray[np.float32], holder_counts: npt.NDArray[np.int64], row_count: int
 ) -> npt.NDArray[np.float32]:
-    """What the terms of a query are worth: `counts` says how often each stands in it, `holder_counts` how many of all
-    `row_count` texts hold it."""
+    """Return each query term's weight: its frequency in the query (`counts`) times its IDF.
+
+    `holder_counts` are the document frequencies among `row_count` documents.
+    """
     rarity = np.log1p((row_count - holder_counts + 0.5) / (holder_counts + 0.5))
     return np.asarray(counts * rarity, np.float32)
 
 
 @dataclass(frozen=True)
 class ScoredTexts:
-    """A column of counts as one search scores it; see `scored.ScoredVectors`."""
+    """A term frequency column with one search's BM25 parameters. Implements `whole_query_scan.ScoredVectors`."""
 
     counts: SparseVectors
     saturation: Saturation
@@ -75,11 +77,10 @@ class ScoredTexts:
         return len(self.counts)
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """As of other sparse vectors."""
         return self.counts.cost_us(queries)
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """Only texts that hold one of the query's terms."""
+        """Score the documents that contain at least one query term."""
         dimensions, weights = query_terms(query)
         found = self.counts.holders(dimensions)
         shares = self.saturation.added(found.weights, self.counts.lengths[found.rows])

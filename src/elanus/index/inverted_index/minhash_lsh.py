@@ -1,11 +1,12 @@
-"""MINHASH_LSH: for each place of the signatures its numbers in order, and the rows that hold them.
+"""MINHASH_LSH: for each signature position, the sorted hash values and the rows that have them.
 
-A query looks up each of its numbers. Few rows share any with it, and for these it is known exactly how many: so the
-index finds the very best rows with their true scores, and those that share a whole band, however many bands there are.
-Two arrays make the file: `numbers` (places, n), ascending in each line, and `rows` int32 (places, n) beside them.
+A query looks up each of its hash values. Few rows share any with it, and for those the exact number of matches is
+known. So the index finds the true top rows with exact scores, and the rows that share a whole band, for any number of
+bands. The file has two arrays: `numbers` (positions, n), sorted within each position, and the parallel `rows`, int32
+(positions, n).
 
-Milvus's `mh_lsh_code_in_mem`, `with_raw_data`, `mh_lsh_bloom_false_positive_prob`, `refine_k` and `mh_lsh_batch_search`
-trade memory or recall for speed there. They are checked and have no effect.
+In Milvus, `mh_lsh_code_in_mem`, `with_raw_data`, `mh_lsh_bloom_false_positive_prob`, `refine_k` and
+`mh_lsh_batch_search` trade memory or recall for speed. Here they are validated and have no effect.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ from elanus.model.types import DataType, Metric
 CALL_US: Final = 100.0
 PLACE_US: Final = 5.0
 ROW_NS: Final = 0.5
-"""Cost of one query, for each place of the signatures and for each row. Measured at 100k rows of 128 numbers."""
+"""Cost per query, per signature position and per row. Measured on 100k rows of 128 hash values."""
 
 
 class SignatureIndex(CompleteIndex):
-    """A mapped file."""
+    """A memory-mapped MINHASH_LSH index."""
 
     index_type = LSH
     metric = Metric.MHJACCARD
@@ -52,9 +53,9 @@ class SignatureIndex(CompleteIndex):
         self.size_bytes = len(data)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract and `CompleteIndex`; queries are uint8 (q, dim / 8)."""
+        """Return the exact top k. Queries are uint8 (q, dim / 8)."""
         check(8 * queries.shape[1] == self.dimension, "queries and vectors differ in dimension")
-        check(params[BITS.name] == self._bits, "the numbers of the query have another width")
+        check(params[BITS.name] == self._bits, "the numbers of the query and the index differ in bit width")
         band_count = params[BANDS.name]
         assert isinstance(band_count, int)
         answer = empty_answer(len(queries), k, self.metric)
@@ -77,23 +78,21 @@ class SignatureIndex(CompleteIndex):
         return answer
 
     def _holders(self, query: Numbers) -> list[Rows]:
-        """Of each place the rows that hold the query's number there."""
+        """Return, for each position, the rows that have the query's hash value there."""
         starts = [numbers.searchsorted(number) for numbers, number in zip(self._numbers, query, strict=True)]
         stops = [numbers.searchsorted(number, "right") for numbers, number in zip(self._numbers, query, strict=True)]
         return [rows[start:stop] for rows, start, stop in zip(self._rows, starts, stops, strict=True)]
 
     def _unlike(self, equal_counts: np.ndarray, k: int, alike: int, mask: RowMask | None) -> Rows:
-        """The first k rows that share no number with the query: the best there are after the `alike` ones that do."""
+        """Return the first k rows that share no hash value with the query; they rank after the `alike` that do."""
         first = np.arange(min(k + alike, self.row_count)) if mask is None else mask.rows[: k + alike]
         return np.asarray(first[equal_counts[first] == 0])
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """See the constants."""
         looked_at = 0 if params.get(BANDS.name) else self.row_count
         return CALL_US + len(self._rows) * PLACE_US + looked_at * ROW_NS / 1000
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """See `CompleteIndex`."""
         return len(queries) * self.cost_us(1, {})
 
 
@@ -102,7 +101,7 @@ def _passing(rows: Rows, mask: RowMask | None) -> Rows:
 
 
 def _sharing(holders: Sequence[Rows], band_count: int) -> Rows:
-    """The rows that hold all of the query's numbers of a band, ascending."""
+    """Return the rows that match the query in at least one whole band, in ascending order."""
     width = len(holders) // band_count
     found = [np.empty(0, np.int64)]
     for start in range(0, len(holders), width):
@@ -114,7 +113,7 @@ def _sharing(holders: Sequence[Rows], band_count: int) -> Rows:
 
 
 class MinHashLsh(Declaration):
-    """The type itself."""
+    """The MINHASH_LSH index type."""
 
     name = LSH
     data_types = frozenset({DataType.BINARY_VECTOR})
@@ -134,11 +133,11 @@ class MinHashLsh(Declaration):
     )
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """How wide the numbers are; nothing else shapes the file."""
+        """Resolve the bit width, the only parameter that affects the file."""
         return ResolvedIndex(self.name, Metric.MHJACCARD, {BITS.name: number_bits(params, field)}, needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Sorts each place by itself; every thread has some of them."""
+        """Sort each signature position independently, splitting the positions across threads."""
         values = np.ascontiguousarray(vectors, np.uint8)
         bits = int(resolved.params[BITS.name])
         by_place = numbers_of(values, bits).T
@@ -155,5 +154,4 @@ class MinHashLsh(Declaration):
         return write_arrays({"numbers": numbers, "rows": rows}, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Maps the file."""
         return SignatureIndex(data)

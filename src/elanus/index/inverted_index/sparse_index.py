@@ -1,19 +1,20 @@
-"""SPARSE_INVERTED_INDEX: for each dimension its postings, the rows that have it and their weights, in a file.
+"""SPARSE_INVERTED_INDEX: a file with one posting list (rows and weights) per dimension.
 
-The file is arrays (`file.write_arrays`): `dimensions` uint32 (d,), distinct and ascending; the i-th owns the postings
-[starts[i], starts[i + 1]) of `rows` int32 and `weights` float32, and the blocks from blocks[i] on of `block_maxima`
-float32. A dimension that many of the rows have is *dense*, number `dense` int32 (d,) or else -1: it also has `codes`
-uint8 (dense, n), `steps` float32 (dense,) and `splits` int32 (dense, windows + 1), as `compiled.postings` says. All of
-it is mapped, nothing is copied. Of texts, which BM25 scores, `weights` are what each posting adds at the mean length of
-the column's own texts, and there are `counts` float32 beside them, and `lengths` float32 (n,) of the rows.
+The file consists of arrays (`file.write_arrays`), all memory-mapped without copying. `dimensions` uint32 (d,) is
+distinct and ascending. The i-th dimension owns the postings [starts[i], starts[i + 1]) of `rows` int32 and `weights`
+float32, and the entries of `block_maxima` float32 from blocks[i] on. A dimension that occurs in many rows is *dense*;
+`dense` int32 (d,) holds its number, or -1. It also has `codes` uint8 (dense, n), `steps` float32 (dense,) and `splits`
+int32 (dense, windows + 1), described in `compiled.postings`. For BM25, `weights` are each posting's contribution at the
+column's own average document length, `counts` float32 are the term frequencies, and `lengths` float32 (n,) are the
+document lengths.
 
-A search finds the same rows with the same scores as a plain product, whichever `inverted_index_algo` was chosen:
-TAAT_NAIVE adds everything up, all others leave out what cannot be among the best. Two parameters trade
-results for time, as in Milvus: `drop_ratio_search` lets the smallest weights of a query have no part in choosing
-candidates (which are then scored with all of them), and `dim_max_score_ratio` below 1 understates what a dimension can
-add. `drop_ratio_build` is checked and has no effect.
+Every `inverted_index_algo` returns the same rows and scores as a plain dot product: TAAT_NAIVE scores all postings, and
+all others skip rows that cannot reach the top k. As in Milvus, two parameters trade recall for speed.
+`drop_ratio_search` excludes the query's smallest weights from candidate selection (candidates are still scored with all
+weights), and a `dim_max_score_ratio` below 1 lowers each dimension's score bound. `drop_ratio_build` is validated and
+has no effect.
 
-Where few rows pass a mask they are looked up in the postings, one dimension after the other.
+If few rows pass the mask, they are looked up directly in each dimension's postings.
 """
 
 from __future__ import annotations
@@ -48,10 +49,10 @@ ALGORITHMS: Final = (
     "BLOCK_MAX_MAXSCORE",
 )
 CANDIDATES_FACTOR: Final = 10
-"""Rows chosen for each one wanted where part of the query has no say in it."""
+"""Candidates per requested row when some query terms are excluded from candidate selection."""
 
 DENSE_SHARE: Final = 1 / 12
-"""Share of the rows from which a dimension is dense: its codes take at most 1.5 times the bytes of its postings."""
+"""The fraction of rows from which a dimension is dense. Its codes are then at most 1.5 times its postings' size."""
 
 CALL_US: Final = 60.0
 WINDOW_TERM_NS: Final = 4.0
@@ -59,12 +60,13 @@ POSTING_NS: Final = 1.5
 CODE_NS: Final = 0.12
 LOOKED_UP_NS: Final = 60.0
 PLAIN_FACTOR: Final = 8
-"""Cost of one query; for each row of the column and 1000 terms; for each posting of its terms, or for each row of the
-column where a term is dense; for each row and term where rows are looked up; how much more it is by the reference."""
+"""The cost model, in order: per query; per column row and 1000 terms; per posting; per column row of a dense term; per
+row and term of a direct lookup; and the slowdown of the NumPy fallback.
+"""
 
 
 class TermLists(NamedTuple):
-    """The lists of those terms of a query that the column has, dimensions ascending."""
+    """The posting lists of the query terms that occur in the column, in ascending dimension order."""
 
     starts: Rows
     stops: Rows
@@ -74,22 +76,24 @@ class TermLists(NamedTuple):
     weights: np.ndarray
 
     def cost_ns(self, row_count: int) -> float:
-        """What going through them costs."""
+        """Estimate the nanoseconds to traverse these lists."""
         sparse = self.dense < 0
         postings = float((self.stops - self.starts) @ sparse) * POSTING_NS
         codes = (len(sparse) - np.count_nonzero(sparse)) * row_count * CODE_NS
         return postings + codes + row_count * len(self.weights) * WINDOW_TERM_NS / 1000
 
     def only(self, chosen: np.ndarray) -> TermLists:
-        """Those of some terms."""
+        """Return the lists of the chosen terms."""
         return TermLists(*(column[chosen] for column in self))
 
 
 class Scoring(NamedTuple):
-    """What the parameters of a search say, read once for all indexes that are asked. Of texts `saturation` says how
-    counts are scored, by the parameters `shape` (`K1` and `B`) and by `mean_length`. `dropped_share` of the terms, the
-    lightest, choose no candidates; `ratio` scales what a term can add. Only scores above `floor` and up to `ceiling`
-    count."""
+    """A search's scoring parameters, parsed once for all indexes searched.
+
+    For BM25, `saturation` is derived from `shape` (`K1` and `B`) and `mean_length`. The lightest `dropped_share` of the
+    terms do not select candidates. `ratio` scales the term bounds. Only scores with `floor` < score <= `ceiling` are
+    hits.
+    """
 
     saturation: Saturation
     shape: tuple[object, object]
@@ -101,7 +105,7 @@ class Scoring(NamedTuple):
 
     @classmethod
     def of(cls, params: SearchParams, metric: Metric) -> Scoring:
-        """By validated parameters."""
+        """Parse validated search parameters."""
         floor, ceiling = (float(np.float32(_number(params, name, end))) for name, end in _RANGE)
         return cls(
             saturation=Saturation.of(params) if metric is Metric.BM25 else _UNSATURATED,
@@ -115,8 +119,10 @@ class Scoring(NamedTuple):
 
 
 class HiddenTexts(NamedTuple):
-    """Texts that searches did not see when they were last counted: all that `keep` does not keep. How many they are,
-    how many tokens they have in all, and how many of them hold each of the index's dimensions."""
+    """Cached statistics of the documents that `keep` excluded when they were last counted.
+
+    These are their number, their total token count, and their document frequency for each dimension of the index.
+    """
 
     keep: np.ndarray
     row_count: int
@@ -125,7 +131,7 @@ class HiddenTexts(NamedTuple):
 
 
 class PostingsIndex(CompleteIndex):
-    """A mapped file of postings. `hidden` belongs to `term_statistics`, which puts another value in its place."""
+    """A memory-mapped inverted index. `hidden` is a cache that `term_statistics` owns and replaces."""
 
     def __init__(self, data: memoryview) -> None:
         trailer = read_trailer(data)
@@ -139,7 +145,7 @@ class PostingsIndex(CompleteIndex):
         self._dimensions, self._starts, self._blocks, rows, weights, maxima, self._dense, steps, codes, splits = (
             read_array(data, trailer, name) for name in _SECTIONS
         )
-        self._steps = np.append(steps, np.float32(0))  # the last for what is not dense, whose number is -1
+        self._steps = np.append(steps, np.float32(0))  # the last entry serves non-dense terms (-1)
         counts, lengths = _NONE, _NONE
         if self.metric is Metric.BM25:
             counts, lengths = (read_array(data, trailer, name) for name in _TEXT_SECTIONS)
@@ -152,26 +158,26 @@ class PostingsIndex(CompleteIndex):
 
     @property
     def term_count(self) -> int:
-        """Dimensions that some row has."""
+        """The number of distinct dimensions in the index."""
         return len(self._dimensions)
 
     @property
     def mean_entries(self) -> float:
-        """Dimensions of a row."""
+        """The average number of entries per row."""
         return len(self._lists.rows) / max(1, self.row_count)
 
     @property
     def lengths(self) -> Floats:
-        """Of texts how many tokens each row has."""
+        """For BM25, the token count of each row."""
         return self._lists.lengths
 
     @cached_property
     def token_count(self) -> int:
-        """How long all texts are together."""
+        """The total token count of all documents."""
         return int(self._lists.lengths.sum(dtype=np.float64))
 
     def holders(self, dimensions: Dimensions) -> tuple[Rows, Rows]:
-        """For each dimension its place among all there are, -1 where no row has it, and how many rows do."""
+        """Return each dimension's position in the index (-1 if absent) and its document frequency."""
         at, is_known = self._places_of(dimensions)
         counts = self._starts.take(at + 1, mode="clip") - self._starts[at]
         if is_known.all():
@@ -179,14 +185,14 @@ class PostingsIndex(CompleteIndex):
         return np.where(is_known, at, -1), np.where(is_known, counts, 0)
 
     def _places_of(self, dimensions: Dimensions) -> tuple[Rows, Bools]:
-        """For each dimension its place among all there are, or the next one's, and whether some row has it."""
+        """Return each dimension's insertion position in the index, and whether it is present."""
         at = self._dimensions.searchsorted(dimensions)
         if not self.term_count:
             return at, np.zeros(len(at), np.bool_)
         return at, self._dimensions.take(at, mode="clip") == dimensions
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract and `CompleteIndex`; `queries` are packed as `sparse` says."""
+        """Return the exact top k. `queries` are packed as described in `columns.sparse`."""
         scoring = Scoring.of(params, self.metric)
         found = [best_of(*self.best(self._terms(one), k, mask, scoring), k, self.metric) for one in queries]
         if len(found) == 1:
@@ -195,16 +201,15 @@ class PostingsIndex(CompleteIndex):
         return BestRows(*(np.concatenate(column) for column in zip(*found, strict=True)))
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Of a query of ten terms of mean length; `queries_cost_us` knows better."""
+        """Estimate a query of ten terms with average list length. `queries_cost_us` is more accurate."""
         kept = 1 - _number(params, "drop_ratio_search", 0.0)
         return CALL_US + kept * 10 * len(self._lists.rows) / max(1, len(self._dimensions)) * POSTING_NS / 1000
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """See `CompleteIndex`."""
         return sum((CALL_US + self.lists_cost_us(self._terms(packed), mask) for packed in queries), 0.0)
 
     def lists_cost_us(self, lists: TermLists, mask: RowMask | None) -> float:
-        """Estimated microseconds on one core of what `best` reads."""
+        """Estimate the microseconds that `best` takes on one core."""
         compiled_us = min(lists.cost_ns(self.row_count), self._rows_ns(lists, mask)) / 1000
         return compiled_us if best_rows.is_ready else PLAIN_FACTOR * compiled_us
 
@@ -212,7 +217,7 @@ class PostingsIndex(CompleteIndex):
         return float("inf") if mask is None else mask.count * len(lists.weights) * LOOKED_UP_NS
 
     def _terms(self, packed: np.ndarray) -> TermLists:
-        """What was asked last is remembered, as a search is weighed before it is run."""
+        """Look up a query's lists. The last result is cached, because a search is costed before it runs."""
         key = packed.tobytes()
         last = self._last
         if last is None or last[0] != key:
@@ -220,7 +225,7 @@ class PostingsIndex(CompleteIndex):
         return last[1]
 
     def lists(self, dimensions: Dimensions, weights: Floats) -> TermLists:
-        """Those of a query's terms, whose dimensions ascend."""
+        """Return the posting lists of a query's terms, whose dimensions must be ascending."""
         at, is_known = self._places_of(dimensions)
         if not is_known.all():
             at, weights = at[is_known], weights[is_known]
@@ -230,7 +235,7 @@ class PostingsIndex(CompleteIndex):
         )
 
     def best(self, lists: TermLists, k: int, mask: RowMask | None, scoring: Scoring) -> tuple[Floats, Rows]:
-        """The scores and rows of the k best kept rows, fewer where there are no more; in no order."""
+        """Return the scores and rows of up to k best rows within the mask, unordered."""
         if not len(lists.weights) or (mask is not None and not mask.count):
             return np.empty(0, np.float32), np.empty(0, np.int64)
         dropped = int(scoring.dropped_share * len(lists.weights))
@@ -244,9 +249,10 @@ class PostingsIndex(CompleteIndex):
         return self._raced(lists, wanted, scoring)
 
     def _raced(self, lists: TermLists, wanted: PostingsWanted, scoring: Scoring) -> tuple[Floats, Rows]:
-        """By the kernel, with bounds of what each term can add.
+        """Run the MaxScore kernel with upper bounds for each term.
 
-        A text counts for more where the others are longer, by no more than the ratio of the mean lengths."""
+        A document's BM25 score grows with the average document length, but by at most the ratio of the averages.
+        """
         bounds, prunes = lists, self._prunes
         if self.metric is Metric.BM25:
             prunes = prunes and scoring.shape == self._shape
@@ -259,7 +265,7 @@ class PostingsIndex(CompleteIndex):
         return scores, rows.astype(np.int64)
 
     def _best_among(self, query: TermLists, rows: Rows, k: int, scoring: Scoring) -> tuple[Floats, Rows]:
-        """The best of these rows, which ascend, by all terms."""
+        """Score the given ascending rows on all terms and return the top k."""
         lists, sums, touched = self._lists, np.zeros(len(rows)), np.zeros(len(rows), np.bool_)
         for start, stop, weight in zip(query.starts, query.stops, query.weights, strict=True):
             own = lists.rows[start:stop]
@@ -280,7 +286,7 @@ class PostingsIndex(CompleteIndex):
 
 
 def as_scored(vectors: ScoredVectors, metric: Metric, params: SearchParams) -> ScoredVectors:
-    """The column as a search by that metric has it scored."""
+    """Return the column wrapped for BM25 scoring if the metric requires it."""
     return (
         ScoredTexts(vectors, Saturation.of(params))
         if isinstance(vectors, SparseVectors) and metric is Metric.BM25
@@ -295,7 +301,7 @@ _SECTIONS: Final = (
 _TEXT_SECTIONS: Final = ("counts", "lengths")
 _UNSATURATED: Final = Saturation(0.0, 0.0, 0.0)
 _NONE: Final = np.empty(0, np.float32)
-_NONE.flags.writeable = False  # as sections are: a kernel is compiled for either kind
+_NONE.flags.writeable = False  # like the sections, so that numba compiles only one signature
 _ALL_KEPT: Final = np.empty(0, np.uint8)
 _ALL_KEPT.flags.writeable = False
 _RANGE: Final = (("radius", -np.inf), ("range_filter", np.inf))
@@ -316,13 +322,13 @@ def _kept(mask: RowMask | None) -> np.ndarray:
 
 
 def _heaviest(weights: np.ndarray, dropped: int) -> np.ndarray:
-    """Which weights stay when so many of them, the smallest, leave; equal weights stay together."""
+    """Return the mask of weights left after dropping the `dropped` smallest. Ties at the cutoff are kept."""
     sizes = np.abs(weights)
     return np.asarray(sizes >= np.partition(sizes, dropped)[dropped])
 
 
 def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str, np.ndarray]:
-    """The sections of a column's file; `saturation` is that of texts."""
+    """Build the file sections for a column. `saturation` is set for BM25."""
     entries = column.read_entries()
     rows = repeated(np.arange(len(column), dtype=np.int32), np.diff(entries.offsets))
     order = np.argsort(entries.dimensions, kind="stable")
@@ -345,7 +351,7 @@ def _postings(column: SparseVectors, saturation: Saturation | None) -> dict[str,
 
 
 def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> tuple[np.ndarray, ...]:
-    """The sections of dense dimensions; there are none where weights may be negative."""
+    """Build the sections of the dense dimensions. No dimension is dense if any weight is negative."""
     counts = np.diff(starts)
     is_dense = counts >= max(1.0, DENSE_SHARE * row_count)
     if len(weights) and weights.min() < 0:
@@ -365,7 +371,7 @@ def _dense(starts: Rows, rows: np.ndarray, weights: Floats, row_count: int) -> t
 
 
 class SparseInverted(Declaration):
-    """The type itself."""
+    """The SPARSE_INVERTED_INDEX index type."""
 
     name = "SPARSE_INVERTED_INDEX"
     data_types = frozenset({DataType.SPARSE_FLOAT_VECTOR})
@@ -388,14 +394,14 @@ class SparseInverted(Declaration):
         NumberParameter("dim_max_score_ratio", 0.5, 1.3),
     )
     algorithm: str | None = None
-    """The one that the type's name stands for."""
+    """The algorithm that the type's name implies, if any."""
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """The algorithm, and how texts are scored; nothing else shapes the file."""
+        """Resolve the algorithm and the BM25 parameters; nothing else affects the file."""
         return self.resolve_for(Metric(params["metric_type"]), params)
 
     def resolve_for(self, metric: Metric, params: Mapping[str, str]) -> ResolvedIndex:
-        """The same for a metric that is known."""
+        """Resolve like `resolve`, for a given metric."""
         given = self.built(params)
         built: dict[str, Setting] = {"inverted_index_algo": self.algorithm or given["inverted_index_algo"]}
         if metric is Metric.BM25:
@@ -403,7 +409,7 @@ class SparseInverted(Declaration):
         return ResolvedIndex(self.name, metric, built, needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """All postings, sorted on one core: about a second for ten million entries."""
+        """Sort all postings on one core, which takes about a second per ten million entries."""
         column, params = SparseVectors(vectors), dict(resolved.params)
         saturation = None
         if resolved.metric is Metric.BM25:
@@ -416,12 +422,11 @@ class SparseInverted(Declaration):
         return write_arrays(sections, trailer)
 
     def load(self, data: memoryview) -> VectorIndex:
-        """Maps the file."""
         return PostingsIndex(data)
 
 
 class SparseWand(SparseInverted):
-    """SPARSE_WAND: an older name of the same, with WAND."""
+    """SPARSE_WAND: a legacy name for SPARSE_INVERTED_INDEX with the WAND algorithm."""
 
     name = "SPARSE_WAND"
     algorithm = "DAAT_WAND"

@@ -1,5 +1,7 @@
-"""The interim index of a sparse column: postings of its first rows, the *head*; those added since, the *tail*, are
-looked through. As `index.interim` is for dense vectors. Answers are exact, as with postings of all rows."""
+"""The interim index of a sparse column, the counterpart of `scan.interim` for dense vectors.
+
+The first rows (the *head*) have postings, and rows added since (the *tail*) are scanned. Results are exact.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +22,11 @@ from elanus.model.types import Metric
 
 TAIL_SHARE_MIN: Final = 0.5
 SCAN_US_MIN: Final = 1000.0
-"""A head is built where the tail is that share of it, and takes that long to be looked through."""
+"""The head is rebuilt once the tail is this fraction of its size and takes this long to scan."""
 
 
 def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, object]) -> PostingsIndex:
-    """Postings of these rows in memory. `params`: of texts, how searches score them."""
+    """Build in-memory postings for these rows. `params` holds the BM25 parameters, if any."""
     kind = SparseInverted()
     given = {name: str(params[name]) for name in (one.name for one in kind.build_parameters) if name in params}
     resolved: ResolvedIndex = kind.resolve_for(metric, given)
@@ -32,7 +34,7 @@ def build_postings(vectors: SparseVectors, metric: Metric, params: Mapping[str, 
 
 
 def is_worth_postings(vectors: SparseVectors, head: PostingsIndex | None, metric: Metric) -> bool:
-    """Whether postings of all these rows should replace those there are."""
+    """Return whether to replace `head` with postings of all these rows."""
     known = 0 if head is None or head.metric is not metric else head.row_count
     tail = len(vectors) - known
     if tail < max(1, TAIL_SHARE_MIN * known):
@@ -41,12 +43,12 @@ def is_worth_postings(vectors: SparseVectors, head: PostingsIndex | None, metric
 
 
 class SparseInterim(CompleteIndex):
-    """See the module's head."""
+    """Postings for a column's first rows, plus a scan of the rest."""
 
     index_type = "INTERIM"
 
     def __init__(self, head: PostingsIndex, vectors: SparseVectors) -> None:
-        check(head.row_count <= len(vectors), "the head is of more rows than there are")
+        check(head.row_count <= len(vectors), "the head has more rows than the column")
         self.head = head
         self.vectors = vectors
         self.metric = head.metric
@@ -56,18 +58,18 @@ class SparseInterim(CompleteIndex):
 
     @cached_property
     def tail(self) -> SparseVectors:
-        """The rows that the head does not have."""
+        """The rows that are not in the head."""
         return SparseVectors(self.vectors.values[self.head.row_count :])
 
     def parts_of(self, mask: RowMask | None) -> tuple[RowMask | None, RowMask | None]:
-        """The mask's part for the head, and that for the tail."""
+        """Split a mask into its head and tail parts."""
         if mask is None:
             return None, None
         count = self.head.row_count
         return RowMask.of(mask.keep[:count]), RowMask.of(mask.keep[count:])
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract and `CompleteIndex`."""
+        """Search the head and the tail, and merge the results."""
         early, late = self.parts_of(mask)
         first = self.head.search(queries, k, early, params)
         if not len(self.tail):
@@ -85,9 +87,9 @@ class SparseInterim(CompleteIndex):
         return answer
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Of a usual query; `queries_cost_us` knows better."""
+        """Estimate a typical query. `queries_cost_us` is more accurate."""
         return self.head.cost_us(k, params) + scored_cost_us(self.tail, np.empty(1))
 
     def queries_cost_us(self, queries: np.ndarray, mask: RowMask | None) -> float:
-        """See `CompleteIndex`; a mask for the head alone is not made for it."""
+        """Estimate the cost, ignoring the mask to avoid splitting it."""
         return self.head.queries_cost_us(queries, None) + scored_cost_us(self.tail, queries)

@@ -1,8 +1,8 @@
-"""How many texts hold a term, and how long texts are: of the rows that a search may see, exactly.
+"""Exact BM25 statistics (document frequencies and lengths) over the rows visible to a search.
 
-BM25 weighs terms by this. Over postings it is the length of a list, less the hidden rows in it (deleted, or too young
-for the search). These are counted once, for all terms, and then only where a search sees other rows than the one
-before: a delete costs the terms of the rows that it hides. Without postings the column is looked through.
+With postings, a term's document frequency is its list's length minus the hidden rows in it: those deleted, or newer
+than the read timestamp. Hidden rows are counted once for all terms and then updated incrementally when the visible set
+changes, so a delete costs only the terms of the rows it hides. Without postings the column is scanned.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from elanus.model.reads import TermStatistics
 
 ROW_US: Final = 0.0005
 ENTRY_US: Final = 0.05
-"""Comparing a row with what was seen before; counting one entry of a row that was not."""
+"""Cost of comparing one row's visibility with the cached mask, and of counting one entry of a changed row."""
 
 
 def statistics_cost_us(index: VectorIndex | None, texts: SparseVectors, mask: RowMask | None) -> float:
-    """About what `term_statistics` takes."""
+    """Estimate the microseconds that `term_statistics` takes."""
     if isinstance(index, SparseInterim):
         return index.tail.cost_us(np.empty(1)) + statistics_cost_us(index.head, texts, index.parts_of(mask)[0])
     if not isinstance(index, PostingsIndex):
@@ -39,8 +39,10 @@ def statistics_cost_us(index: VectorIndex | None, texts: SparseVectors, mask: Ro
 def term_statistics(
     index: VectorIndex | None, texts: SparseVectors, terms: Dimensions, mask: RowMask | None
 ) -> TermStatistics:
-    """Of the texts that the mask keeps; `terms` ascend. `index` holds the postings of the column, or of its first rows,
-    if there are any. On any thread."""
+    """Return the statistics of the ascending `terms` over the documents within the mask. Thread-safe.
+
+    `index`, if any, holds the postings of the column or of its first rows.
+    """
     if isinstance(index, SparseInterim):
         early, late = index.parts_of(mask)
         head, tail = term_statistics(index.head, texts, terms, early), _by_scan(index.tail, terms, late)
@@ -68,7 +70,7 @@ def _by_scan(texts: SparseVectors, terms: Dimensions, mask: RowMask | None) -> T
 
 
 def _moved(index: PostingsIndex, texts: SparseVectors, hidden: HiddenTexts, keep: Bools) -> HiddenTexts:
-    """What is known of the hidden rows, brought to another set of them."""
+    """Update the hidden-row statistics for a new mask."""
     changed = np.flatnonzero(hidden.keep != keep)
     counts, tokens = hidden.holder_counts.copy(), hidden.token_count
     for rows, sign in ((changed[~keep[changed]], 1), (changed[keep[changed]], -1)):
@@ -78,6 +80,6 @@ def _moved(index: PostingsIndex, texts: SparseVectors, hidden: HiddenTexts, keep
 
 
 def _holders_among(index: PostingsIndex, texts: SparseVectors, rows: Rows) -> Ints32:
-    """How many of these rows hold each of the index's terms."""
+    """Return the document frequency of each of the index's terms within these rows."""
     places, _ = index.holders(texts.dimensions_of(rows))
     return np.bincount(places, minlength=index.term_count).astype(np.int32)

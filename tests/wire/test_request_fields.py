@@ -71,7 +71,7 @@ def requests() -> dict[str, tuple[Any, Decoder]]:
     found = {
         name: (getattr(milvus_pb2, service[name].input_type.name), call.decode)
         for name, call in CALLS.items()
-        if call.decode is not decode.nothing and name in service
+        if call.decode not in (decode.nothing, decode.connect) and name in service
     }
     return found | {
         "schema": (schema_pb2.CollectionSchema, create_collection),

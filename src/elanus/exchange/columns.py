@@ -16,11 +16,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, to_arrow
-from elanus.model.elements import FLOAT_BYTES, given_vectors
+from elanus.model.elements import element_vectors, given_vectors, vector_bytes
 from elanus.model.requests import IncomingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -47,7 +48,9 @@ def record_batch(fields: Sequence[FieldSchema], sent: Sequence[IncomingField]) -
         parts = {one.part_name: _array(one, by_name[one.name]) for one in fields if one.struct_name == struct}
         first = next(iter(parts.values()))
         elements = pa.StructArray.from_arrays([part.flatten() for part in parts.values()], names=list(parts))
-        arrays[struct] = pa.LargeListArray.from_arrays(pa.array(first.offsets), elements)
+        valid = by_name[f"{struct}[{next(iter(parts))}]"].valid
+        nulls = None if valid is None else pa.array(~valid)
+        arrays[struct] = pa.LargeListArray.from_arrays(pa.array(np.asarray(first.offsets)), elements, mask=nulls)
     return pa.RecordBatch.from_arrays([arrays[name] for name in schema.names], schema=schema)
 
 
@@ -60,7 +63,7 @@ def _type_of(field: FieldSchema) -> pa.DataType:
     if kind is DataType.SPARSE_FLOAT_VECTOR:
         return SPARSE_TYPE
     if kind is DataType.ARRAY_OF_VECTOR:
-        return pa.large_list(pa.list_(pa.float32(), field.dimension))
+        return pa.large_list(_type_of(msgspec.structs.replace(field, data_type=field.vector_type)))
     if kind is DataType.BFLOAT16_VECTOR:
         return pa.list_(pa.float32(), field.dimension)
     if kind.is_vector:
@@ -96,11 +99,10 @@ def _sparse(column: Column) -> pa.Array:
 
 def _vector_lists(field: FieldSchema, values: pa.Array) -> pa.Array:
     offsets, data = _cut(values)
-    floats = np.frombuffer(data, "<f4")
-    is_given = given_vectors(floats.reshape(-1, field.dimension))
-    nulls = None if is_given is None else pa.array(~is_given)
-    vectors = pa.FixedSizeListArray.from_arrays(pa.array(floats), field.dimension, mask=nulls)
-    return pa.LargeListArray.from_arrays(pa.array(offsets // (field.dimension * FLOAT_BYTES)), vectors)
+    stored = element_vectors(field, data)
+    element = msgspec.structs.replace(field, data_type=field.vector_type)
+    vectors = _array(element, Column(stored, given_vectors(stored)))
+    return pa.LargeListArray.from_arrays(pa.array(offsets // vector_bytes(field)), vectors)
 
 
 def _cut(values: pa.Array) -> tuple[Any, memoryview]:

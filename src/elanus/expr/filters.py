@@ -169,7 +169,7 @@ def _predicate(term: Term, text: str) -> Predicate:
             return Predicate(None, sample, elements)
         case Predicate():
             return term
-        case Constant(bool() as value, _, False):
+        case Constant(bool() as value):
             return Predicate(None if value else Always(False))
     reason = f"predicate is not a boolean expression: {text}, data type: {label(term)}"
     raise FilterError(reason, hint(text, reason))

@@ -32,6 +32,8 @@ def auto_metric(field: FieldSchema) -> Metric:
         return Metric.MHJACCARD
     if field.holds_terms:
         return Metric.BM25
+    if field.data_type is DataType.ARRAY_OF_VECTOR and field.vector_type is DataType.BINARY_VECTOR:
+        return Metric.MAX_SIM_HAMMING
     # Of vectors that may be null only the elements can be compared.
     return AUTO_METRIC if field.element_nullable else _OTHER_METRICS.get(field.data_type, AUTO_METRIC)
 
@@ -60,8 +62,8 @@ class Auto(Declaration):
             return auto_scalar(field).resolve(params, field)
         if params["metric_type"] == Metric.MHJACCARD:
             return MinHashLsh().resolve(params, field)
-        if field.data_type in _SCANNED:
-            return ResolvedIndex(_SCANNED[field.data_type], Metric(params["metric_type"]), {}, needs_file=False)
+        if field.vector_type in _SCANNED:
+            return ResolvedIndex(_SCANNED[field.vector_type], Metric(params["metric_type"]), {}, needs_file=False)
         if field.data_type is DataType.SPARSE_FLOAT_VECTOR:
             return SparseInverted().resolve(params, field)
         return ResolvedIndex("HNSW", Metric(params["metric_type"]), dict(HNSW_PARAMS), needs_file=True)

@@ -33,8 +33,9 @@ class Declaration:
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
         """The field's type must be one of `data_types`."""
-        if field.data_type not in self.data_types:
-            raise IndexParameterError(f"data type {field.data_type.label} can't build with this index {self.name}")
+        for data_type in (field.data_type, field.vector_type):
+            if data_type not in self.data_types:
+                raise IndexParameterError(f"data type {data_type.label} can't build with this index {self.name}")
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
         """As given, defaults filled in."""

@@ -16,7 +16,7 @@ from elanus.base.runtime.interfaces import ReadFile
 from elanus.index.autoindex import Auto, auto_metric
 from elanus.index.columns.binary import BINARY_METRICS, BinFlat
 from elanus.index.columns.minhash import check_signatures
-from elanus.index.columns.vector_arrays import MULTI_METRICS, MultiVectors
+from elanus.index.columns.vector_arrays import BINARY_LIST_METRICS, LIST_METRICS, MULTI_METRICS, MultiVectors
 from elanus.index.contract import (
     Bools,
     DiskIndexType,
@@ -192,7 +192,7 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, given: Bools | No
     kind = _file_type(resolved.index_type)
     try:
         if isinstance(vectors, MultiVectors):
-            if resolved.metric in MULTI_METRICS:
+            if resolved.metric in LIST_METRICS:
                 return build_lists(kind, resolved, vectors, threads)
             vectors, given = vectors.flat, vectors.given
         if not kind.answers_alone and overflows(resolved, vectors):
@@ -307,13 +307,9 @@ def _checked_metric(kind: IndexType, params: Mapping[str, str], field: FieldSche
         if kind.name != "AUTOINDEX":
             raise IndexParameterError("metric type not set for vector index")
         return auto_metric(field).value
-    if field.data_type is DataType.ARRAY_OF_VECTOR and given in MULTI_METRICS:
-        if field.element_nullable:
-            raise IndexParameterError(
-                f"metric type {given} compares whole lists, and those of {field.name} may have nulls: "
-                "use L2, IP or COSINE"
-            )
-        return given
+    is_binary = field.vector_type is DataType.BINARY_VECTOR
+    if field.data_type is DataType.ARRAY_OF_VECTOR and (given in LIST_METRICS or is_binary):
+        return _checked_list_metric(given, field)
     if given not in Metric.__members__ and find_metric_extension(given) is not None:
         return _checked_extension(kind, given, field)
     if given == Metric.BM25 and field.data_type is DataType.SPARSE_FLOAT_VECTOR and not field.holds_terms:
@@ -329,6 +325,21 @@ def _checked_metric(kind: IndexType, params: Mapping[str, str], field: FieldSche
         label = _VECTOR_LABELS.get(field.data_type, "float")
         raise IndexParameterError(f"{label} vector index does not support metric type: {params['metric_type']}")
     return given
+
+
+def _checked_list_metric(metric: str, field: FieldSchema) -> str:
+    """Return `metric` if it fits the element type of the vector array `field`. Raises IndexParameterError otherwise."""
+    is_binary = field.vector_type is DataType.BINARY_VECTOR
+    supported = BINARY_LIST_METRICS | {Metric.HAMMING, Metric.JACCARD} if is_binary else MULTI_METRICS | FLOAT_METRICS
+    if metric not in supported:
+        raise IndexParameterError(
+            f"metric type {metric} not found or not supported, supported: [{' '.join(sorted(supported))}]"
+        )
+    if field.element_nullable:
+        raise IndexParameterError(
+            f"metric type {metric} compares whole lists, and those of {field.name} may have nulls: use L2, IP or COSINE"
+        )
+    return metric
 
 
 def _checked_extension(kind: IndexType, metric: str, field: FieldSchema) -> str:

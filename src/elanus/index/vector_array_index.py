@@ -20,7 +20,14 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import check
-from elanus.index.columns.vector_arrays import MULTI_METRICS, PRODUCT_NS, MultiVectors
+from elanus.index.columns.vector_arrays import (
+    BINARY_LIST_METRICS,
+    INNER_METRICS,
+    LIST_METRICS,
+    PRODUCT_NS,
+    MultiVectors,
+    packed_bits,
+)
 from elanus.index.contract import (
     BestRows,
     FileIndexType,
@@ -35,14 +42,7 @@ from elanus.index.file import INNER_BYTES as INNER_BYTES
 from elanus.index.file import Trailer, read_array, read_trailer, split_around, write_around
 from elanus.index.scan.brute_force import empty_answer
 from elanus.index.scan.refine import CANDIDATES
-from elanus.model.types import Metric
 
-INNER_METRICS: Final = {
-    Metric.MAX_SIM: Metric.COSINE,
-    Metric.MAX_SIM_COSINE: Metric.COSINE,
-    Metric.MAX_SIM_IP: Metric.IP,
-    Metric.MAX_SIM_L2: Metric.L2,
-}
 RETRIEVAL_RATIO: Final = 3
 """Candidates for each row wanted."""
 VECTORS_PER_CANDIDATE: Final = 2
@@ -64,7 +64,7 @@ def build_lists(
 
 def is_of_lists(trailer: Trailer) -> bool:
     """Whether a file is what `build_lists` made for whole rows."""
-    return trailer.metric in MULTI_METRICS
+    return trailer.metric in LIST_METRICS
 
 
 class ListIndex:
@@ -104,7 +104,9 @@ class ListIndex:
     def _candidates(self, asked: Floats, k: int, params: SearchParams) -> tuple[Rows, Floats]:
         """Rows of which a vector was met, and the sum of similarities of each."""
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
-        found = self._inner.search(asked, width, None, params)
+        found = self._inner.search(
+            packed_bits(asked) if self.metric in BINARY_LIST_METRICS else asked, width, None, params
+        )
         sign = np.float32(1 if self._inner.metric.larger_is_better else -1)
         met = found.rows >= 0
         worst = np.where(met, sign * found.scores, np.inf).min(axis=1)

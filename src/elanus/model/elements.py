@@ -1,30 +1,52 @@
-"""Element-level access to ARRAY and vector array columns, whose elements may be null.
+"""Element-wise access to ARRAY and vector array columns, whose elements may be null.
 
-An ARRAY column uses Arrow nulls. A vector array row is just the concatenated floats of its vectors, so a null element
-is stored as a vector of NaN. A NaN vector sent by a client also means null.
+An ARRAY column uses Arrow's nulls. A row of a vector array is the concatenated bytes of its vectors in their storage
+type. A vector of NaN is a null element, also when a client sends it, so int8 and binary elements cannot be null.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.model.columns import Column, Mask, arrow_type
+from elanus.model.columns import NUMPY_DTYPES, Column, Mask, arrow_type
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
-FLOAT_BYTES: Final = 4
+NULL_VALUES: Final = {DataType.FLOAT_VECTOR: np.nan, DataType.FLOAT16_VECTOR: np.nan, DataType.BFLOAT16_VECTOR: 0x7FC0}
+"""The stored value that fills a null vector element (NaN), for the vector types that have one."""
+
+
+def vector_bytes(field: FieldSchema) -> int:
+    """Return the size of one element of a vector array field."""
+    return field.width * np.dtype(NUMPY_DTYPES[field.vector_type]).itemsize
+
+
+def element_vectors(field: FieldSchema, data: bytes | memoryview | npt.NDArray[np.uint8]) -> npt.NDArray[Any]:
+    """View the bytes of one or more vector array rows as a (vectors, width) matrix of the storage type."""
+    return np.frombuffer(data, NUMPY_DTYPES[field.vector_type]).reshape(-1, field.width)
+
+
+def null_vectors(vector_type: DataType, count: int, width: int) -> npt.NDArray[Any]:
+    """Return `count` null vectors of a type in `NULL_VALUES`."""
+    return np.full((count, width), NULL_VALUES[vector_type], NUMPY_DTYPES[vector_type])
+
+
+def is_nan(values: npt.NDArray[Any]) -> Mask:
+    """Return which stored vector values are NaN. uint16 values are bfloat16 bit patterns."""
+    found: Mask = (values & 0x7FFF) > 0x7F80 if values.dtype == np.uint16 else np.isnan(values)
+    return found
 
 
 def element_counts(field: FieldSchema, values: pa.Array) -> npt.NDArray[np.int64]:
     """Return the number of elements in each row, including nulls, with shape (rows,)."""
     if field.data_type is DataType.ARRAY:
         return np.asarray(pc.list_value_length(values)).astype(np.int64, copy=False)
-    return np.asarray(pc.binary_length(values)).astype(np.int64, copy=False) // (FLOAT_BYTES * field.dimension)
+    return np.asarray(pc.binary_length(values)).astype(np.int64, copy=False) // vector_bytes(field)
 
 
 def given(elements: pa.Array) -> Mask | None:
@@ -44,9 +66,9 @@ def with_nulls(present: pa.Array, is_given: Mask) -> pa.Array:
     return present.take(pa.array(np.cumsum(is_given) - 1, mask=~is_given))
 
 
-def given_vectors(vectors: npt.NDArray[np.float32]) -> Mask | None:
+def given_vectors(vectors: npt.NDArray[Any]) -> Mask | None:
     """Return the mask of non-null vectors in a (vectors, dimension) array, or None if there are no nulls."""
-    is_given: Mask = ~np.isnan(vectors[:, 0])
+    is_given: Mask = ~is_nan(vectors[:, 0])
     return None if is_given.all() else is_given
 
 
@@ -58,6 +80,6 @@ def all_null(field: FieldSchema, like: FieldSchema, column: Column) -> Column:
     if field.data_type is DataType.ARRAY:
         nulls = pa.nulls(total, kind.value_type)
         return Column(pa.LargeListArray.from_arrays(pa.array(offsets), nulls, type=kind), column.valid)
-    floats = np.full(total * field.dimension, np.nan, "<f4")
-    buffers = [None, pa.py_buffer(offsets * FLOAT_BYTES * field.dimension), pa.py_buffer(floats)]
+    vectors = null_vectors(field.vector_type, total, field.width)
+    buffers = [None, pa.py_buffer(offsets * vector_bytes(field)), pa.py_buffer(vectors)]
     return Column(pa.Array.from_buffers(kind, len(counts), buffers), column.valid)

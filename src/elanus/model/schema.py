@@ -71,8 +71,15 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def width(self) -> int:
-        """Array entries per dense vector. A binary vector packs eight dimensions into a byte."""
-        return self.dimension // 8 if self.data_type is DataType.BINARY_VECTOR else self.dimension
+        """The number of stored values per dense vector. A binary vector packs eight dimensions into each byte."""
+        return self.dimension // 8 if self.vector_type is DataType.BINARY_VECTOR else self.dimension
+
+    @property
+    def vector_type(self) -> DataType:
+        """The type of a single vector: the element type of a vector array, otherwise the field's own type."""
+        if self.data_type is DataType.ARRAY_OF_VECTOR:
+            return self.element_type or DataType.FLOAT_VECTOR
+        return self.data_type
 
     @property
     def max_length(self) -> int:

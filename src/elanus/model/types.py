@@ -115,6 +115,8 @@ class Metric(StrEnum):
     MAX_SIM_COSINE = "MAX_SIM_COSINE"
     MAX_SIM_IP = "MAX_SIM_IP"
     MAX_SIM_L2 = "MAX_SIM_L2"
+    MAX_SIM_HAMMING = "MAX_SIM_HAMMING"
+    MAX_SIM_JACCARD = "MAX_SIM_JACCARD"
 
     @classmethod
     def _missing_(cls, value: object) -> Metric:

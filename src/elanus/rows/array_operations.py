@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.model.columns import Column, Mask, Rows
-from elanus.model.elements import FLOAT_BYTES, element_counts
+from elanus.model.elements import element_counts, vector_bytes
 from elanus.model.errors import RequestError
 from elanus.model.requests import FieldOperation
 from elanus.model.schema import FieldSchema
@@ -42,7 +42,7 @@ def with_elements(field: FieldSchema, index: int, current: Column, payload: Colu
         order[places] = len(elements) + np.arange(len(places))
         joined = pa.concat_arrays([elements, payload.values.flatten()])
         return Column(_lists(joined.take(pa.array(order)), lengths, values.type))
-    width = FLOAT_BYTES * field.dimension
+    width = vector_bytes(field)
     vectors = _vectors(values, width).copy()
     vectors[places] = _vectors(payload.values, width)
     buffers = [None, pa.py_buffer(_offsets(lengths) * width), pa.py_buffer(vectors)]

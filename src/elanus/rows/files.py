@@ -22,7 +22,7 @@ from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
 from elanus.model.errors import ImportFailedError
 from elanus.model.requests import IncomingField
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.rows.from_arrow import table_columns
 from elanus.rows.from_json import columns_of
 from elanus.rows.json_reader import PIECE_BYTES, json_objects_of
@@ -240,7 +240,7 @@ def _csv_pieces(
             quoted_strings_can_be_null=False,
         ),
     )
-    texts = [field.name for field in schema.fields if field.data_type.is_string and not field.nullable]
+    texts = [field.name for field in schema.fields if _takes_null_key_as_text(field)]
     for table in reader:
         rows: list[dict[str, Any]] = table.to_pylist()
         for name in texts:
@@ -249,6 +249,11 @@ def _csv_pieces(
                     row[name] = form.null
         if rows:
             yield FilePiece(columns_of(schema, rows, takes_meta=True), len(rows))
+
+
+def _takes_null_key_as_text(field: FieldSchema) -> bool:
+    """Return whether a cell that equals the null key is a value: a string field with no null and no default for it."""
+    return field.data_type.is_string and not field.nullable and field.default is None
 
 
 _Reader = Callable[[CollectionSchema, Mapping[str, memoryview], CsvFormat, int], Iterator[FilePiece]]

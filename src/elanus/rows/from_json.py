@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from elanus.base.errors import ElanusError
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, as_stored
-from elanus.model.elements import with_nulls
+from elanus.model.elements import null_vectors, with_nulls
 from elanus.model.requests import IncomingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
@@ -256,13 +256,20 @@ def vectors(kind: DataType, values: list[Any]) -> Column:
 
 @_BECOMES_INFINITE
 def vector_list(field: FieldSchema, value: Any) -> bytes:
-    """The vectors of one row or query of a field of lists, one after another."""
-    if field.element_nullable:
-        value = [[np.nan] * field.dimension if vector is None else vector for vector in value]
-    numbers = np.array(value, "<f4")
-    if len(numbers) and numbers.shape[1:] != (field.dimension,):
-        raise ValueError(f"the vectors have {field.dimension} numbers each")
-    return numbers.tobytes()
+    """Return the concatenated vectors of one vector array row or query. Raises ValueError or TypeError."""
+    if not isinstance(value, list):
+        raise TypeError("a vector array is a list")
+    is_given = np.array([vector is not None for vector in value], np.bool_)
+    given = np.asarray(vectors(field.vector_type, [vector for vector in value if vector is not None]).values)
+    if len(given) and given.shape[1] != field.width:
+        raise ValueError(f"each vector must have {field.dimension} dimensions")
+    if is_given.all():
+        return given.tobytes()
+    if not field.element_nullable:
+        raise TypeError("an element is null")
+    stored = null_vectors(field.vector_type, len(value), field.width)
+    stored[is_given] = given.reshape(len(given), field.width)
+    return stored.tobytes()
 
 
 def _is_base64(value: Any) -> bool:

@@ -277,7 +277,7 @@ def _check_capacity(field: FieldSchema, collection: str) -> None:
 
 
 def _check_vector(field: FieldSchema) -> None:
-    kind, name = field.data_type, field.name
+    kind, name = field.vector_type, field.name
     if kind is DataType.SPARSE_FLOAT_VECTOR:
         if "dim" in field.type_params:
             raise RequestError(f"dim should not be specified for sparse vector field {name}({field.field_id})")

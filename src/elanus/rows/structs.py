@@ -7,8 +7,8 @@ from typing import Final
 
 import numpy as np
 
-from elanus.model.columns import Column
-from elanus.model.elements import element_counts
+from elanus.model.columns import NUMPY_DTYPES, Column
+from elanus.model.elements import NULL_VALUES, element_counts
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.schema import CollectionSchema, FieldSchema, StructSchema
 from elanus.model.types import DataType
@@ -39,8 +39,11 @@ def _check_part(part: FieldSchema, struct: StructSchema) -> None:
     check_field_name(name)
     if part.data_type not in PART_TYPES:
         raise RequestError(f"Fields in StructArrayField can only be array or array of vector, but field {name} is not")
-    if part.data_type is DataType.ARRAY_OF_VECTOR and part.element_type is not DataType.FLOAT_VECTOR:
-        raise RequestError(f"Unsupported element type of field {name}, now only float vector is supported")
+    if part.data_type is DataType.ARRAY_OF_VECTOR:
+        if not (part.element_type.is_vector and part.element_type in NUMPY_DTYPES):
+            raise RequestError(f"Unsupported element type of field {name}, only dense vector types are supported")
+        if part.element_nullable and part.element_type not in NULL_VALUES:
+            raise RequestError(f"element_nullable is not supported for {part.element_type.label}, fieldName = {name}")
     if part.nullable != struct.nullable:
         raise RequestError(f"nullable is not supported for fields in struct array now, fieldName = {name}")
     if part.is_primary or part.is_partition_key or part.is_clustering_key or part.auto_id or part.default is not None:

@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from elanus.base.limits import JSON_BYTES_MAX, JSON_DEPTH_MAX
 from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Values, arrow_type
-from elanus.model.elements import given, with_nulls
+from elanus.model.elements import element_vectors, given, is_nan, vector_bytes, with_nulls
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.nesting import first_too_deep
 from elanus.model.schema import DYNAMIC_FIELD_NAME, FieldSchema
@@ -32,7 +32,6 @@ _HALF_CHARACTER: Final = re.compile(rb"\\u[dD][89aAbB]..(?!\\u[dD][c-fC-F])")
 """The first escape of a pair without the second one."""
 _JSON_OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _SPARSE_ENTRY: Final = np.dtype([("index", "<u4"), ("value", "<f4")])
-_FLOAT_BYTES: Final = 4
 _SPARSE_INDEX_END: Final = (1 << 32) - 1
 _ARRAY_WORDS: Final[Mapping[DataType, str]] = {
     DataType.BOOL: "bool",
@@ -365,7 +364,7 @@ def _vector_lists(field: FieldSchema, column: Column) -> pa.Array:
     values = column.values
     if not isinstance(values, pa.Array) or values.type != pa.large_binary():
         type_mismatch(field)
-    width = field.dimension * _FLOAT_BYTES
+    width = vector_bytes(field)
     lengths = np.asarray(pc.binary_length(values))
     if (lengths % width).any():
         raise BadParameterError(
@@ -381,11 +380,10 @@ def _vector_lists(field: FieldSchema, column: Column) -> pa.Array:
             actual="array length exceeds max capacity",
         )
     offsets = np.frombuffer(values.buffers()[1], "<i8")[values.offset : values.offset + len(values) + 1]
-    floats = np.frombuffer(memoryview(values.buffers()[2] or b"")[offsets[0] : offsets[-1]], "<f4")
-    if field.element_nullable:
-        vectors = floats.reshape(-1, field.dimension)
-        floats = vectors[~np.isnan(vectors).all(axis=1)]
-    check_finite(floats)
+    vectors = element_vectors(field, memoryview(values.buffers()[2] or b"")[offsets[0] : offsets[-1]])
+    check_finite_vectors(
+        vectors[~is_nan(vectors).all(axis=1)] if field.element_nullable else vectors, field.vector_type
+    )
     return values
 
 

@@ -9,6 +9,7 @@ from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.requests import IncomingField, InsertRequest
 from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType
 from elanus.rows.defaults import EMPTY_OBJECT, filled
 from elanus.rows.rules import RowRules
 from elanus.rows.structs import check_lengths
@@ -87,6 +88,8 @@ def _checked(field: FieldSchema, incoming: IncomingField, row_count: int, zone: 
             actual=len(column),
         )
     if incoming.data_type is not field.data_type:
+        type_mismatch(field)
+    if field.data_type is DataType.ARRAY_OF_VECTOR and incoming.element_type not in (DataType.NONE, field.vector_type):
         type_mismatch(field)
     valid = column.valid
     if valid is not None and field.is_dynamic:

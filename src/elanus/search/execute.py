@@ -478,4 +478,4 @@ def _as_searched(vector: VectorQuery, schema: CollectionSchema) -> VectorQuery:
     field = schema.field_by_id(vector.field_id)
     check(field is not None, f"no field {vector.field_id}")
     assert field is not None
-    return msgspec.structs.replace(vector, queries=query_array(vector.queries, field.data_type))
+    return msgspec.structs.replace(vector, queries=query_array(vector.queries, field.vector_type))

@@ -19,7 +19,7 @@ def searchable(values: Values, field: FieldSchema) -> Vectors | ScoredVectors:
     """Wrap a column for search without copying. The wrapper caches values that it derives on first use."""
     data_type = field.data_type
     if data_type is DataType.ARRAY_OF_VECTOR:
-        return MultiVectors(values, field.dimension, field.element_nullable)
+        return MultiVectors.of(values, field)
     if data_type is DataType.SPARSE_FLOAT_VECTOR:
         return SparseVectors(values)
     dense = np.asarray(values)

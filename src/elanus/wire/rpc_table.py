@@ -426,7 +426,7 @@ _MAINTENANCE: Final = (
         lambda frontend, request: frontend.import_jobs(request), _of_reply(imports.states),
     ),
     Call(
-        "Connect", ANYBODY, Quota.NONE, decode.nothing,
+        "Connect", ANYBODY, Quota.NONE, decode.connect,
         lambda frontend, request: frontend.allocate_timestamp(), _of_reply(encode.connected),
     ),
     Call(

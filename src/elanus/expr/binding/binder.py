@@ -100,7 +100,7 @@ class _Binder:
     def _term(self, node: parse_tree.Node) -> Term:
         match node:
             case parse_tree.Literal():
-                return Constant(node.value, is_bare_bool=isinstance(node.value, bool))
+                return Constant(node.value)
             case parse_tree.ListLiteral():
                 return Constant(node.values.tolist() if isinstance(node.values, np.ndarray) else node.values)
             case parse_tree.ListNode():
@@ -204,7 +204,7 @@ class _Binder:
         match term:
             case Predicate():
                 return term
-            case Constant(bool() as value, _, False):
+            case Constant(bool() as value):
                 return Predicate(Always(value))
         raise FilterError(f"'{operator}' can only be used between boolean expressions")
 

@@ -17,21 +17,20 @@ from elanus.expr.errors import FilterError
 from elanus.expr.operators.timestamps import Interval
 from elanus.expr.parsing import parse_tree
 from elanus.expr.parsing.lexer import INT64_MAX, INT64_MIN
+from elanus.model.elements import vector_bytes
 from elanus.model.index import CastPath
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 
 _NULL_WORDS: Final = ("null", "NULL")
 _NO_NULL: Final = "NULL literal is not supported in expressions; use '<field> is null' or '<field> is not null' instead"
-_FLOAT_BYTES: Final = 4
 
 
 class Constant(msgspec.Struct, frozen=True):
-    """A value known at parse time. `is_bare_bool`: a literal true or false, which is not a predicate by itself."""
+    """A value known at parse time."""
 
     value: Any
     is_template: bool = False
-    is_bare_bool: bool = False
 
 
 class ArithmeticTerm(msgspec.Struct, frozen=True):
@@ -146,7 +145,7 @@ class Names:
         vectors (else 0)."""
         parts = [field for field in self._fields.values() if field.struct_name == struct]
         part = next((field for field in parts if field.data_type is DataType.ARRAY), parts[0])
-        width = 0 if part.data_type is DataType.ARRAY else _FLOAT_BYTES * part.dimension
+        width = 0 if part.data_type is DataType.ARRAY else vector_bytes(part)
         return Operand(OperandKind.FIELD, part.field_id, struct, part.data_type, part.element_type), width
 
     def element(self, struct: str, part: str) -> Operand:

@@ -22,7 +22,7 @@ from elanus.index.calibrate import Sample, sample_rows, sampled
 from elanus.index.columns.minhash import BITS
 from elanus.index.columns.whole_query_scan import Scored, search_scored
 from elanus.index.contract import BestRows, Bytes, Floats, ResolvedIndex, Rows
-from elanus.index.declaration import Declaration
+from elanus.index.declaration import LIST_TYPES, Declaration
 from elanus.index.scan.faiss_kernels import hamming
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
@@ -103,7 +103,7 @@ class BinFlat(Declaration):
     """BIN_FLAT: the column itself, scanned."""
 
     name = "BIN_FLAT"
-    data_types = frozenset({DataType.BINARY_VECTOR})
+    data_types = LIST_TYPES | {DataType.BINARY_VECTOR}
     metrics = BINARY_METRICS
     build_parameters = (BITS,)
 

@@ -1,10 +1,11 @@
-"""Lists of vectors: several vectors to a row, searched by several vectors at once or element by element, exactly.
+"""Exact search of vector array columns, by whole rows or element by element.
 
-MAX_SIM adds up, over the vectors of the query, the similarity of the row's best vector (late interaction: O. Khattab,
-M. Zaharia, "ColBERT", SIGIR 2020); MAX_SIM_L2 adds up squared distances to the nearest ones. A row without vectors is
-no hit. With a plain metric every element is found for itself: `MultiVectors.elements` is then what is searched.
+MAX_SIM sums, over the query's vectors, the similarity of the row's best vector (late interaction: O. Khattab,
+M. Zaharia, "ColBERT", SIGIR 2020). MAX_SIM_L2, MAX_SIM_HAMMING and MAX_SIM_JACCARD sum the distances to the nearest
+vectors instead. A row without vectors never matches. With a plain metric, `MultiVectors.elements` is searched.
 
-A row is the bytes of its float32 vectors, one after another. A query is one line of floats, padded with NaN.
+A row is the concatenated bytes of its vectors in their storage type. A query is one line of float32 values, one per
+dimension (0 or 1 for binary vectors), padded with NaN.
 """
 
 from __future__ import annotations
@@ -20,13 +21,28 @@ import pyarrow as pa
 
 from elanus.base.chunked_numpy import repeated
 from elanus.base.errors import InvariantError, check
+from elanus.index.columns.binary import BinaryVectors
 from elanus.index.columns.whole_query_scan import Scored
 from elanus.index.contract import Floats, RowMask, Rows
-from elanus.index.vectors import Vectors, normalised, squared_norms
-from elanus.model.elements import FLOAT_BYTES, given_vectors
-from elanus.model.types import Metric
+from elanus.index.vectors import Stored, Vectors, as_float32, normalised, squared_norms
+from elanus.model.columns import NUMPY_DTYPES
+from elanus.model.elements import given_vectors
+from elanus.model.schema import FieldSchema
+from elanus.model.types import DataType, Metric
 
-MULTI_METRICS: Final = frozenset({Metric.MAX_SIM, Metric.MAX_SIM_COSINE, Metric.MAX_SIM_IP, Metric.MAX_SIM_L2})
+INNER_METRICS: Final = {
+    Metric.MAX_SIM: Metric.COSINE,
+    Metric.MAX_SIM_COSINE: Metric.COSINE,
+    Metric.MAX_SIM_IP: Metric.IP,
+    Metric.MAX_SIM_L2: Metric.L2,
+    Metric.MAX_SIM_HAMMING: Metric.HAMMING,
+    Metric.MAX_SIM_JACCARD: Metric.JACCARD,
+}
+"""The metric that compares two vectors, for each metric that compares two lists."""
+LIST_METRICS: Final = frozenset(INNER_METRICS)
+BINARY_LIST_METRICS: Final = frozenset({Metric.MAX_SIM_HAMMING, Metric.MAX_SIM_JACCARD})
+MULTI_METRICS: Final = LIST_METRICS - BINARY_LIST_METRICS
+"""The list metrics for float and int8 vectors."""
 PRODUCT_NS: Final = 0.2
 
 
@@ -38,13 +54,27 @@ class MultiVectors:
     values: pa.Array
     dimension: int
     may_lack: bool = False
+    vector_type: DataType = DataType.FLOAT_VECTOR
+
+    @classmethod
+    def of(cls, values: pa.Array, field: FieldSchema) -> MultiVectors:
+        """Wrap a stored column of `field`."""
+        return cls(values, field.dimension, field.element_nullable, field.vector_type)
+
+    @property
+    def _is_binary(self) -> bool:
+        return self.vector_type is DataType.BINARY_VECTOR
+
+    @property
+    def _width(self) -> int:
+        return self.dimension // 8 if self._is_binary else self.dimension
 
     def __len__(self) -> int:
         return len(self.values)
 
     def cost_us(self, queries: np.ndarray) -> float:
         """See `scored.ScoredVectors`."""
-        return self.flat.size * queries.size / self.dimension * PRODUCT_NS / 1000
+        return self._stored.size * queries.size / self.dimension * PRODUCT_NS / 1000
 
     @cached_property
     def bounds(self) -> Rows:
@@ -52,7 +82,7 @@ class MultiVectors:
         if not len(self):
             return np.zeros(1, np.int64)
         offsets = np.frombuffer(self.values.buffers()[1], np.int64, len(self) + 1, self.values.offset * 8)
-        return np.asarray((offsets - offsets[0]) // (FLOAT_BYTES * self.dimension))
+        return np.asarray((offsets - offsets[0]) // (np.dtype(NUMPY_DTYPES[self.vector_type]).itemsize * self._width))
 
     @cached_property
     def given(self) -> npt.NDArray[np.bool_] | None:
@@ -60,18 +90,23 @@ class MultiVectors:
         return given_vectors(self._stored) if self.may_lack else None
 
     @cached_property
-    def flat(self) -> Floats:
-        """All vectors of all rows, (elements, dimension), zeros for those that are null."""
-        return self._stored if self.given is None else np.where(self.given[:, None], self._stored, np.float32(0))
+    def _filled(self) -> Stored:
+        """All vectors of all rows in their storage type, with zeros for null ones."""
+        return self._stored if self.given is None else np.where(self.given[:, None], self._stored, 0)
+
+    @property
+    def flat(self) -> Stored:
+        """All vectors as index builds take them: binary vectors as bytes, all others as float32."""
+        return self._filled if self._is_binary else as_float32(self._filled)
 
     @cached_property
-    def _stored(self) -> Floats:
-        count = int(self.bounds[-1])
+    def _stored(self) -> Stored:
+        count, dtype = int(self.bounds[-1]), NUMPY_DTYPES[self.vector_type]
         if not count:
-            return np.empty((0, self.dimension), np.float32)
+            return np.empty((0, self._width), dtype)
         _, offsets, data = self.values.buffers()
         first = int(np.frombuffer(offsets, np.int64, 1, self.values.offset * 8)[0])
-        return np.frombuffer(data, np.float32, count * self.dimension, first).reshape(count, self.dimension)
+        return np.frombuffer(data, dtype, count * self._width, first).reshape(count, self._width)
 
     @cached_property
     def _units(self) -> Floats:
@@ -82,9 +117,9 @@ class MultiVectors:
         return squared_norms(self.flat)
 
     @cached_property
-    def elements(self) -> Vectors:
-        """`flat` as a column of its own; element e belongs to the row `rows_of` says."""
-        return Vectors(self.flat)
+    def elements(self) -> Vectors | BinaryVectors:
+        """The vectors as a column of their own. `rows_of` maps an element back to its row."""
+        return BinaryVectors(self._filled) if self._is_binary else Vectors(self._filled)
 
     def rows_of(self, elements: Rows) -> Rows:
         """The row of each element."""
@@ -110,7 +145,7 @@ class MultiVectors:
         begins = np.cumsum(lengths) - lengths
         members = repeated(starts - begins, lengths) + np.arange(int(lengths.sum()))
         pairs = self._pairs(asked, metric, members)
-        best = (np.minimum if metric is Metric.MAX_SIM_L2 else np.maximum).reduceat(pairs, begins, axis=0)
+        best = (np.maximum if metric.larger_is_better else np.minimum).reduceat(pairs, begins, axis=0)
         return Scored(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
     def _pairs(self, asked: Floats, metric: Metric, members: Rows) -> Floats:
@@ -119,17 +154,33 @@ class MultiVectors:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
                 return np.asarray(self._units[members] @ normalised(asked).T)
             case Metric.MAX_SIM_IP:
-                return np.asarray(self.flat[members] @ asked.T)
+                return np.asarray(as_float32(self._filled[members]) @ asked.T)
             case Metric.MAX_SIM_L2:
-                products = self.flat[members] @ asked.T
+                products = as_float32(self._filled[members]) @ asked.T
                 squares = self._squares[members][:, None] + squared_norms(asked)[None, :]
                 return np.asarray(np.maximum(squares - 2 * products, 0))
+            case Metric.MAX_SIM_HAMMING | Metric.MAX_SIM_JACCARD:
+                column, inner = BinaryVectors(self._filled[members]), INNER_METRICS[metric]
+                return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(asked)], axis=1)
         raise InvariantError(f"{metric} does not compare lists of vectors")
 
 
-def padded_lists(queries: Sequence[bytes]) -> Floats:
-    """Queries of any number of float32 vectors as one array (q, floats of the longest), padded with NaN."""
-    width = max(map(len, queries), default=0)
-    filler = np.array([np.nan], "<f4").tobytes()
-    joined = b"".join(query + filler * ((width - len(query)) // FLOAT_BYTES) for query in queries)
-    return np.frombuffer(joined, "<f4").reshape(len(queries), width // FLOAT_BYTES)
+def packed_bits(asked: Floats) -> Stored:
+    """Convert query vectors of zeros and ones back to binary vectors."""
+    return np.packbits(asked != 0, axis=1)
+
+
+def padded_lists(queries: Sequence[bytes], vector_type: DataType = DataType.FLOAT_VECTOR) -> Floats:
+    """Convert embedding list queries to one float32 matrix with a row per query, padded with NaN."""
+    lines = [_dimensions(np.frombuffer(query, NUMPY_DTYPES[vector_type])) for query in queries]
+    padded = np.full((len(lines), max(map(len, lines), default=0)), np.nan, np.float32)
+    for row, line in zip(padded, lines, strict=True):
+        row[: len(line)] = line
+    return padded
+
+
+def _dimensions(stored: Stored) -> Stored:
+    """Return one number per dimension: unpack bits, and decode bfloat16."""
+    if stored.dtype == np.uint8:
+        return np.unpackbits(stored)
+    return as_float32(stored[None])[0] if stored.dtype == np.uint16 else stored

@@ -223,5 +223,5 @@ def _own_part(own: Bytes, values: npt.NDArray[np.float32]) -> OwnVectors:
 def _indexable(values: Values, field: FieldSchema) -> Values | MultiVectors:
     """Return vectors in the form that builds need: C-contiguous float32 if dense, otherwise as stored."""
     if field.data_type is DataType.ARRAY_OF_VECTOR:
-        return MultiVectors(values, field.dimension, field.element_nullable)
+        return MultiVectors.of(values, field)
     return as_float32(np.asarray(values)) if field.data_type in DENSE_TYPES else values

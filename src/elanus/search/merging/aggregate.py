@@ -1,9 +1,9 @@
-"""GROUP BY for queries: each segment computes partial aggregates, which are merged at every level above.
+"""Query aggregation with GROUP BY: partial results per segment, merged at each level.
 
-A partial result is a table with one row per group: the group keys, then the aggregate states. `count` and `sum` are
-added, `min` and `max` are compared, and `avg` is carried as a sum and a count until it is finalized. NULL forms its own
-group and is ignored by every aggregate except `count(*)`. The sum of no values is NULL. Integer sums are 64 bits wide
-and wrap around, like arithmetic in filters.
+A partial result is a table with one row per group: the group's values, then the aggregate states. `count` and `sum`
+add up, `min` and `max` compare, and `avg` is carried as a sum and a count until it is finished. NULL forms its own
+group and is skipped by every aggregate except `count(*)`; the sum of no values is NULL. A query fails if an integer
+sum, partial or final, does not fit INT64.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from elanus.base.errors import check
 from elanus.base.limits import QUERY_GROUP_COUNT_MAX
 from elanus.model.columns import Column, Rows, arrow_type, from_arrow, to_arrow
-from elanus.model.errors import RequestError
+from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Aggregate, Aggregation, Found
 from elanus.model.schema import CollectionSchema
 from elanus.segment.reader import SegmentReader
@@ -113,7 +113,13 @@ def _states(aggregation: Aggregation) -> list[tuple[Aggregate, str]]:
 
 
 def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]], read_timestamp: int) -> Found:
-    grouped = table.group_by(names, use_threads=False).aggregate(list(folds))
+    checked = [name for name, kind in folds if kind == "sum" and table.schema.field(name).type == pa.int64()]
+    for name in checked:
+        table = table.append_column(f"{name}_float", pc.cast(table.column(name), pa.float64(), safe=False))
+    estimates = [(f"{name}_float", "sum") for name in checked]
+    grouped = table.group_by(names, use_threads=False).aggregate([*folds, *estimates])
+    for name in checked:
+        check_sums(from_arrow(grouped[f"{name}_sum"]).values, from_arrow(grouped[f"{name}_float_sum"]).values)
     if grouped.num_rows > QUERY_GROUP_COUNT_MAX:
         raise RequestError(
             f"the query has more than {QUERY_GROUP_COUNT_MAX} groups; narrow the filter or group by fewer fields"
@@ -121,6 +127,15 @@ def _folded(table: pa.Table, names: list[str], folds: Sequence[tuple[str, str]],
     columns = [*names, *(f"{name}_{kind}" for name, kind in folds)]
     groups = tuple(from_arrow(grouped.column(name)) for name in columns)
     return Found(row_count=grouped.num_rows, groups=groups, read_timestamp=read_timestamp)
+
+
+def check_sums(sums: np.ndarray, estimates: np.ndarray) -> None:
+    """Raise BadParameterError if an INT64 sum has wrapped around. `estimates` are the same sums in float64.
+
+    A wrapped sum is off by a multiple of 2**64, far more than the rounding error of an estimate.
+    """
+    if (np.abs(estimates - sums) > 2.0**63).any():
+        raise BadParameterError("sum overflows Int64; use avg and count, or a narrower filter")
 
 
 def _divided(sums: Column, counts: Column) -> Column:

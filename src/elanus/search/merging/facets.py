@@ -16,6 +16,7 @@ import numpy as np
 from elanus.model.columns import Column, Rows
 from elanus.model.reads import Aggregate, Hits, OrderKey
 from elanus.search.grouping.reduce import Codes, gathered, group_begins, group_codes
+from elanus.search.merging.aggregate import check_sums
 from elanus.search.merging.order_by import sorted_within
 from elanus.search.merging.reduce import position_in_run, queries_of
 
@@ -171,4 +172,6 @@ class _Grouped(NamedTuple):
             return values[:0]
         kind = np.float64 if values.dtype.kind == "f" else np.int64
         sums: np.ndarray = np.add.reduceat(values, self.starts, dtype=kind)
+        if kind is np.int64:
+            check_sums(sums, np.add.reduceat(values, self.starts, dtype=np.float64))
         return sums

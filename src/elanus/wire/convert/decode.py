@@ -35,6 +35,7 @@ from elanus.model.requests import (
 )
 from elanus.model.types import ConsistencyLevel
 from elanus.wire.convert.schemas import decode_added_field, decode_function, decode_schema, flat_params, pairs
+from elanus.wire.proto.messages import messages
 from elanus.wire.proto.parse import parse
 
 _SHOW_IN_MEMORY: Final = 1
@@ -77,6 +78,8 @@ def collection(request_name: str, data: bytes, database: str) -> CollectionReque
 def batch_describe(data: bytes, database: str) -> tuple[CollectionRequest, ...]:
     message = parse("BatchDescribeCollectionRequest", data)
     chosen = message.db_name or database
+    if not message.collection_name and not message.collectionID:
+        raise BadParameterError("collection names cannot be empty")
     by_name = tuple(CollectionRequest(database=chosen, collection=name) for name in message.collection_name)
     return by_name or tuple(CollectionRequest(database=chosen, collection_id=number) for number in message.collectionID)
 
@@ -369,6 +372,15 @@ def metrics(data: bytes, database: str) -> bool:
     if kind not in (_SYSTEM_INFO, _QUOTAS):
         raise UnsupportedError(f"metric_type {kind}")
     return bool(kind == _QUOTAS)
+
+
+def connect(data: bytes, database: str) -> None:
+    """Raise UnsupportedError if the client is milvus-backup.
+
+    That tool copies binlog files, which Elanus does not have, and would report a backup without rows as a success.
+    """
+    if messages().ConnectRequest.FromString(data).client_info.sdk_type.startswith("BackupTool"):
+        raise UnsupportedError("milvus-backup cannot copy this server's files; run `elanus backup` instead")
 
 
 def list_databases(data: bytes, database: str) -> None:

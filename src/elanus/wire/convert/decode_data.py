@@ -17,7 +17,6 @@ from google.protobuf.message import DecodeError
 
 from elanus.index.columns.vector_arrays import padded_lists
 from elanus.model.columns import NUMPY_DTYPES, Column
-from elanus.model.elements import FLOAT_BYTES
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import (
     BucketLevel,
@@ -316,8 +315,14 @@ def _placeholder_group(group: bytes) -> Any:
 
 _LEXICAL: Final = 0
 """The type of highlighters that mark words."""
-_VECTOR_LIST: Final = 301
-"""Placeholder type of a list of float vectors that together are one query."""
+_VECTOR_LISTS: Final = {
+    300: DataType.BINARY_VECTOR,
+    301: DataType.FLOAT_VECTOR,
+    302: DataType.FLOAT16_VECTOR,
+    303: DataType.BFLOAT16_VECTOR,
+    305: DataType.INT8_VECTOR,
+}
+"""The element type of each embedding list placeholder, in which a list of vectors is one query."""
 _DENSE_TYPES: Final = frozenset(
     {
         DataType.BINARY_VECTOR,
@@ -366,8 +371,8 @@ def _joined(values: list[bytes]) -> npt.NDArray[np.uint8]:
 def _objects(placeholder: Any) -> tuple[npt.NDArray[Any], DataType]:
     if placeholder.type == DataType.VARCHAR:
         values: list[Any] = list(map(_decoded, placeholder.values))
-    elif placeholder.type == _VECTOR_LIST:
-        return padded_lists(_of_floats(placeholder.values)), DataType.ARRAY_OF_VECTOR
+    elif placeholder.type in _VECTOR_LISTS:
+        return _embedding_lists(list(placeholder.values), _VECTOR_LISTS[placeholder.type]), DataType.ARRAY_OF_VECTOR
     elif placeholder.type == DataType.SPARSE_FLOAT_VECTOR:
         values = list(placeholder.values)
     else:
@@ -377,11 +382,10 @@ def _objects(placeholder: Any) -> tuple[npt.NDArray[Any], DataType]:
     return queries, data_type_of(placeholder.type)
 
 
-def _of_floats(values: Iterable[bytes]) -> list[bytes]:
-    lists = list(values)
-    if any(len(one) % FLOAT_BYTES for one in lists):
-        raise RequestError("a query of a search is not a list of floats")
-    return lists
+def _embedding_lists(lists: list[bytes], vector_type: DataType) -> npt.NDArray[Any]:
+    if any(len(one) % np.dtype(NUMPY_DTYPES[vector_type]).itemsize for one in lists):
+        raise RequestError(f"a query of a search is not a list of {vector_type.label}")
+    return padded_lists(lists, vector_type)
 
 
 def _decoded(value: bytes) -> str:

@@ -22,6 +22,7 @@ import pyarrow as pa
 from elanus.base.chunked_numpy import repeated
 from elanus.base.limits import DIMENSION_MAX, GIB
 from elanus.model.columns import NUMPY_DTYPES, Column, Values, arrow_type, as_stored
+from elanus.model.elements import NULL_VALUES, null_vectors
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import IncomingField
 from elanus.model.types import DataType
@@ -43,6 +44,14 @@ _VECTOR_MEMBERS: Final[Mapping[DataType, int]] = {
     DataType.BFLOAT16_VECTOR: _BFLOAT16,
     DataType.INT8_VECTOR: _INT8,
 }
+_ELEMENT_VECTOR_TYPES: Final[Mapping[str, DataType]] = {
+    "float_vector": DataType.FLOAT_VECTOR,
+    "binary_vector": DataType.BINARY_VECTOR,
+    "float16_vector": DataType.FLOAT16_VECTOR,
+    "bfloat16_vector": DataType.BFLOAT16_VECTOR,
+    "int8_vector": DataType.INT8_VECTOR,
+}
+"""The element type of a vector array, by the `VectorField` member that its rows use."""
 ELEMENT_MEMBERS: Final[Mapping[DataType, str]] = {
     DataType.BOOL: "bool_data",
     DataType.INT8: "int_data",
@@ -141,7 +150,11 @@ def _decode(data: bytes, start: int, stop: int) -> IncomingField:
     values: Values
     if data_type.is_vector:
         members, beside = _members(data, found.get(_VECTORS), _VECTOR_ARRAY, _VECTOR_FLAGS)
-        values, dimension = _vectors(data, members, name, data_type)
+        if data_type is DataType.ARRAY_OF_VECTOR and members.keys() - {_DIMENSION} == {_VECTOR_ARRAY}:
+            dimension = _number(members.get(_DIMENSION))
+            values, element_type = _vector_lists(data, members[_VECTOR_ARRAY], name, dimension)
+        else:
+            values, dimension = _vectors(data, members, name, data_type)
     else:
         members, beside = _members(data, found.get(_SCALARS), _GEOMETRY_TEXT, _SCALAR_FLAGS)
         values, element_type = _scalars(data, members, name, data_type)
@@ -354,8 +367,6 @@ def _vectors(data: bytes, members: Mapping[int, walk.Entry], name: str, data_typ
         raise walk.UnusualError("two kinds of vector data")
     member, _, _, start, stop = known[0]
     _expect_delimited(known[0])
-    if data_type is DataType.ARRAY_OF_VECTOR and member == _VECTOR_ARRAY:
-        return _vector_lists(parse_rows("VectorArray", data[start:stop]), name, dimension), dimension
     if data_type is DataType.SPARSE_FLOAT_VECTOR and member == _SPARSE:
         sparse = parse("SparseFloatArray", data[start:stop])
         return pa.array(list(sparse.contents), pa.large_binary()), int(sparse.dim)
@@ -367,28 +378,41 @@ def _vectors(data: bytes, members: Mapping[int, walk.Entry], name: str, data_typ
     return _dense(walk.fixed(data, start, stop, NUMPY_DTYPES[data_type]), dimension, name, data_type), dimension
 
 
-def _vector_lists(message: Any, name: str, dimension: int) -> Values:
-    """One `VectorField` per row into rows of float32 bytes."""
-    rows = message.data
-    if set(map(methodcaller("WhichOneof", "data"), rows)) - {None, "float_vector"}:
-        raise BadParameterError(f"the vectors of field {name} are not float vectors")
-    lists = list(map(attrgetter("float_vector.data"), rows))
+def _vector_lists(data: bytes, entry: walk.Entry, name: str, dimension: int) -> tuple[Values, DataType]:
+    """Decode a `VectorArray` into a binary column and its element type, which is NONE if all rows are empty."""
+    _expect_delimited(entry)
+    rows = parse_rows("VectorArray", data[entry.value : entry.stop]).data
+    members = set(map(methodcaller("WhichOneof", "data"), rows)) - {None}
+    member = next(iter(members), "float_vector")
+    if len(members) > 1 or member not in _ELEMENT_VECTOR_TYPES:
+        raise BadParameterError(f"the vectors of field {name} are not dense vectors of one type")
+    kind = _ELEMENT_VECTOR_TYPES[member]
+    lists = list(map(attrgetter("float_vector.data" if kind is DataType.FLOAT_VECTOR else member), rows))
     lengths = np.fromiter(map(len, lists), np.int64, len(lists))
-    floats = np.fromiter(chain.from_iterable(lists), "<f4", int(lengths.sum()))
+    dtype = np.dtype(NUMPY_DTYPES[kind])
+    if kind is DataType.FLOAT_VECTOR:
+        values = np.fromiter(chain.from_iterable(lists), dtype, int(lengths.sum()))
+    elif (lengths % dtype.itemsize).any():
+        raise BadParameterError(f"the data of field {name} is not of its type {kind.label}")
+    else:
+        values, lengths = np.frombuffer(b"".join(lists), dtype), lengths // dtype.itemsize
     flags = list(map(_OWN_FLAGS, rows))
-    if any(flags):
+    if kind not in NULL_VALUES:
+        if not all(map(all, flags)):
+            raise BadParameterError(f"field {name} has a null element, which a {kind.label} cannot be")
+    elif any(flags):
         width = dimension or max(row.dim for row in rows)
         if not 0 < width <= DIMENSION_MAX or (lengths % width).any():
             raise BadParameterError(f"the vectors of field {name} are not of dimension {width}")
         counts, places = _with_nulls(lengths // width, flags, name)
-        if len(places) * width * floats.itemsize > EXPANDED_BYTES_MAX:
+        if len(places) * width * dtype.itemsize > EXPANDED_BYTES_MAX:
             raise BadParameterError(f"field({name}) is too large when its nulls are filled in")
-        lengths, sent, is_given = counts * width, floats.reshape(-1, width), places >= 0
-        floats = np.full((len(places), width), np.nan, "<f4")
-        floats[is_given] = sent[places[is_given]]
+        lengths, sent, is_given = counts * width, values.reshape(-1, width), places >= 0
+        values = null_vectors(kind, len(places), width)
+        values[is_given] = sent[places[is_given]]
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
-    buffers = [None, pa.py_buffer(offsets * floats.itemsize), pa.py_buffer(floats)]
-    return pa.Array.from_buffers(pa.large_binary(), len(lists), buffers)
+    buffers = [None, pa.py_buffer(offsets * dtype.itemsize), pa.py_buffer(values)]
+    return pa.Array.from_buffers(pa.large_binary(), len(lists), buffers), kind if values.size else DataType.NONE
 
 
 def _no_vectors(data_type: DataType, dimension: int) -> Values:

@@ -1,8 +1,8 @@
-"""Result columns into `FieldData` and `IDs` messages, written as bytes.
+"""Encodes result columns as serialized `FieldData` and `IDs` messages.
 
-Scalars go out at full length with `valid_data`; vector columns carry only their valid rows, as Milvus sends them. So it
-is with the elements of arrays and of lists of vectors. Big payloads are assembled with NumPy (`wire.pack`), small ones
-by protobuf, which is quicker for a few rows.
+The layout follows Milvus, because the SDKs index into it. Scalars, arrays and vector arrays have one entry per row,
+null rows included, plus `valid_data`. Dense and sparse vector columns, and the elements of a vector array, omit nulls.
+Large payloads are assembled with NumPy (`proto.writer`); small ones with protobuf, which is faster for a few rows.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from elanus.base.errors import InvariantError
 from elanus.model.columns import NUMPY_DTYPES, Column, Values
-from elanus.model.elements import FLOAT_BYTES, filled, given, given_vectors
+from elanus.model.elements import element_vectors, filled, given, given_vectors, vector_bytes
 from elanus.model.requests import OutgoingField
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
@@ -87,7 +87,8 @@ def encode_field(field: FieldSchema, column: Column, *, omits_nulls: bool = Fals
     if valid is not None and len(valid):
         tail += writer.chunk(_VALID, valid.tobytes())
     if field.data_type.is_vector:
-        body = writer.wrap(_VECTORS, _vectors(field, _only_valid(column)))
+        keeps_null_rows = field.data_type is DataType.ARRAY_OF_VECTOR and not omits_nulls
+        body = writer.wrap(_VECTORS, _vectors(field, column.values if keeps_null_rows else _only_valid(column)))
     else:
         body = writer.wrap(_SCALARS, _scalars(field, column.values, omits_nulls))
     return [head, *body, tail]
@@ -208,8 +209,8 @@ def _only_valid(column: Column) -> Values:
 def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
     """A `VectorArray` message: one `VectorField` per row, which says where it has nulls if any row has some."""
     lengths, data = row_bytes(values)
-    width = FLOAT_BYTES * field.dimension
-    vectors = data.view("<f4").reshape(-1, field.dimension)
+    width = vector_bytes(field)
+    vectors = element_vectors(field, data)
     is_given = given_vectors(vectors)
     flags: writer.ByteRows | None = None
     if is_given is not None:
@@ -218,14 +219,15 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
         ends = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
         lengths = writer.group_lengths(width * is_given.astype(np.int64), ends)
         data = vectors[is_given].reshape(-1).view(np.uint8)
-    content, lengths = writer.delimited(1, lengths, data)
-    content, lengths = writer.delimited(_FLOAT_VECTOR, lengths, content)
+    if field.vector_type is DataType.FLOAT_VECTOR:
+        data, lengths = writer.delimited(1, lengths, data)
+    content, lengths = writer.delimited(_BYTE_VECTOR_MEMBERS.get(field.vector_type, _FLOAT_VECTOR), lengths, data)
     if flags is not None:
         content, lengths = writer.beside([(content, lengths), flags], len(values))
     head = np.frombuffer(writer.integer(1, field.dimension), np.uint8)
     content, lengths = writer.prefixed(head, lengths, content)
     content, _ = writer.delimited(2, lengths, content)
-    return writer.integer(1, field.dimension) + content.tobytes() + writer.integer(3, int(DataType.FLOAT_VECTOR))
+    return writer.integer(1, field.dimension) + content.tobytes() + writer.integer(3, int(field.vector_type))
 
 
 def _vectors(field: FieldSchema, values: Values) -> list[writer.Part]:

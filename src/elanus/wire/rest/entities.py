@@ -307,8 +307,8 @@ def _queries(schema: CollectionSchema, name: str, data: list[Any]) -> tuple[np.n
         return np.array([str(one) for one in data], object), DataType.VARCHAR
     try:
         if kind is DataType.ARRAY_OF_VECTOR and _are_lists(data):
-            return padded_lists([vector_list(field, one) for one in data]), kind
-        kind = field.element_type if kind is DataType.ARRAY_OF_VECTOR else kind
+            return padded_lists([vector_list(field, one) for one in data], field.vector_type), kind
+        kind = field.vector_type
         column = vectors(kind, data)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise BadFormatError(f"error: data is no {kind.label}: {error}") from error
@@ -321,7 +321,7 @@ def _queries(schema: CollectionSchema, name: str, data: list[Any]) -> tuple[np.n
 
 def _are_lists(data: list[Any]) -> bool:
     """Whether each query is a list of vectors, to be compared with whole lists."""
-    return all(isinstance(one, list) and one and isinstance(one[0], list) for one in data)
+    return all(isinstance(one, list) and one and isinstance(one[0], list | str) for one in data)
 
 
 async def _answer(caller: RestCaller, reply: SearchReply) -> RestAnswer:

@@ -12,9 +12,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from elanus.model.elements import FLOAT_BYTES, filled, given, given_vectors
+from elanus.model.elements import element_vectors, filled, given, given_vectors
 from elanus.model.requests import IncomingField, OutgoingField
-from elanus.model.schema import CollectionSchema
+from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from elanus.rows import from_json
 from elanus.wire.rest.caller import UnwritableRowsError
@@ -81,17 +81,17 @@ def _element_lists(one: OutgoingField, *, takes_int64: bool) -> Sequence[list[An
     if field.data_type is DataType.ARRAY:
         lists = _lists(values, field.element_type, takes_int64=takes_int64)
     else:
-        lists = [_vectors(row, field.dimension) for row in values.to_pylist()]
+        lists = [_vectors(row, field) for row in values.to_pylist()]
     if one.column.valid is None:
         return lists
     return [own if is_there else None for own, is_there in zip(lists, one.column.valid.tolist(), strict=True)]
 
 
-def _vectors(row: bytes, dimension: int) -> list[Any]:
-    """Vectors as lists of numbers, null where there is none."""
-    stored = np.frombuffer(row, "<f4", len(row) // FLOAT_BYTES).reshape(-1, dimension)
+def _vectors(row: bytes, field: FieldSchema) -> list[Any]:
+    """Return the elements of one vector array row as JSON values, with None for a null element."""
+    stored = element_vectors(field, row)
     is_given = given_vectors(stored)
-    shown = shortest(stored)
+    shown = _plain(field.vector_type, DataType.NONE, stored, takes_int64=True)
     return shown if is_given is None else [one if there else None for one, there in zip(shown, is_given, strict=True)]
 
 

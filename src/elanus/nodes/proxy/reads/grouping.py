@@ -35,12 +35,7 @@ def grouping_of(entry: CollectionEntry, params: Mapping[str, str]) -> Grouping |
     name = name or "".join(names)
     if not name:
         return None
-    field = entry.fields.get(name)
-    path: tuple[str | int, ...] = ()
-    if field is None:
-        if entry.dynamic is None:
-            raise FieldNotFoundError(name, prefix="groupBy field not found in schema")
-        field, path = entry.dynamic, (name,)
+    field, path = _field_and_path(entry, name)
     entry.require_field(field)
     data_type = field.data_type
     if params.get("json_path"):
@@ -58,6 +53,18 @@ def grouping_of(entry: CollectionEntry, params: Mapping[str, str]) -> Grouping |
         is_strict=is_strict,
         is_by_key=field.is_primary,
     )
+
+
+def _field_and_path(entry: CollectionEntry, name: str) -> tuple[FieldSchema, tuple[str | int, ...]]:
+    """Resolve a `group_by_field`: a field, a dynamic key, or a JSON path such as `meta["doc"]`."""
+    field = entry.fields.get(name)
+    if field is not None:
+        return field, ()
+    base, bracket, _ = name.partition("[")
+    field = entry.fields.get(base.strip(), entry.dynamic)
+    if field is None:
+        raise FieldNotFoundError(name, prefix="groupBy field not found in schema")
+    return field, _path(entry, field, name) if bracket else (name,)
 
 
 def _grouped(entry: CollectionEntry, name: str) -> FieldSchema:

@@ -46,11 +46,12 @@ from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
 
 SEARCH_COUNT_MAX: Final = 1024
-_WHOLE_KEYS: Final = frozenset(
-    ("offset", "group_by_field", "group_size", "strict_group_size", "json_path", "json_type", "strict_cast")
-)
-"""Parameters that a sub-search inherits from the whole request, or ignores."""
-_PASSED_KEYS: Final = ("group_by_field", "group_size", "strict_group_size")
+_GROUPING_KEYS: Final = (
+    "group_by_field", "group_by_fields", "group_size", "strict_group_size", "json_path", "json_type", "strict_cast"
+)  # fmt: skip
+"""Parameters that every sub-search takes from the hybrid search, never from its own request."""
+_DEFAULT_KEYS: Final = ("timezone", "ignore_growing")
+"""Parameters of the hybrid search that apply to every sub-search that does not set them itself."""
 
 
 class _Ranking(NamedTuple):
@@ -193,13 +194,14 @@ def _query_count(request: HybridSearchRequest) -> int:
 
 def _narrowed(whole: HybridSearchRequest, one: SearchRequest) -> SearchRequest:
     """Return a sub-search as it is run. Without a limit of its own, it searches to the maximum depth."""
-    params = {key: value for key, value in one.params.items() if key not in _WHOLE_KEYS}
+    params = {key: value for key, value in one.params.items() if key != "offset" and key not in _GROUPING_KEYS}
     if iterates(params) or params.get("search_iter_v2", "").lower() == "true":
         raise RequestError("search iterator is not supported in hybrid search")
     _refuse_order(params)
     if not params.get("topk"):
         params["topk"] = str(TOP_K_MAX)
-    params.update({key: whole.rank_params[key] for key in _PASSED_KEYS if key in whole.rank_params})
+    unset = [key for key in _DEFAULT_KEYS if params.get(key, "").lower() in ("", "false")]
+    params.update({key: whole.rank_params[key] for key in (*_GROUPING_KEYS, *unset) if key in whole.rank_params})
     return msgspec.structs.replace(
         one,
         database=whole.database,

@@ -25,6 +25,7 @@ from elanus.index.parameters import FLOAT32_MAX
 from elanus.index.planner import EXACT
 from elanus.index.registry import search_refusal, validate_search
 from elanus.model.columns import Column, as_stored
+from elanus.model.elements import vector_bytes
 from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.reads import Grouping, OrderKey, ShardRead, VectorQuery
 from elanus.model.requests import SearchRequest
@@ -505,7 +506,7 @@ def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
     if kind is DataType.ARRAY_OF_VECTOR:
         _check_lists(field, queries)
         return queries
-    width = field.dimension // 8 if kind is DataType.BINARY_VECTOR else field.dimension
+    width = field.width
     if queries.ndim != 2 or queries.shape[1] != width:
         raise RequestError(
             f"vector dimension mismatch, expected vector size(byte) {width * queries.dtype.itemsize}, "
@@ -519,14 +520,19 @@ def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
 
 
 def _check_lists(field: FieldSchema, queries: np.ndarray) -> None:
-    """Every query is whole vectors."""
-    floats = np.count_nonzero(~np.isnan(queries), axis=1)
-    broken = np.flatnonzero(floats % field.dimension)
+    """Raise RequestError unless every embedding list consists of whole, finite vectors of the field's kind."""
+    is_given = ~np.isnan(queries)
+    dimensions = np.count_nonzero(is_given, axis=1)
+    broken = np.flatnonzero(dimensions % field.dimension)
     if len(broken):
+        size = vector_bytes(field)
         raise RequestError(
-            f"vector dimension mismatch, expected vector size(byte) {field.dimension * queries.dtype.itemsize}, "
-            f"actual {floats[broken[0]] * queries.dtype.itemsize}."
+            f"vector dimension mismatch, expected vector size(byte) {size}, "
+            f"actual {dimensions[broken[0]] * size // field.dimension}."
         )
+    check_finite(queries[is_given])
+    if field.vector_type is DataType.BINARY_VECTOR and not np.isin(queries[is_given], (0, 1)).all():
+        raise RequestError(f"vector type must be the same, field {field.name} - type {field.vector_type.label}")
 
 
 def _sparse_queries(field: FieldSchema, queries: np.ndarray) -> np.ndarray:

@@ -421,6 +421,7 @@ def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
         with pytest.raises(TooLargeError):
             await _hold(memory, 200)
         shares[0] = 0.8
+        await runtime.clock.sleep(1)
         small = asyncio.ensure_future(_hold(memory, 50))
         await runtime.clock.sleep(1000)
         assert not small.done(), "what is small waits as long as it takes"

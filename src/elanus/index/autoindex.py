@@ -1,4 +1,4 @@
-"""AUTOINDEX: a name for what we think best; the definition goes on saying AUTOINDEX."""
+"""AUTOINDEX: resolves to the recommended index type for a field. The stored definition still says AUTOINDEX."""
 
 from __future__ import annotations
 
@@ -27,27 +27,30 @@ ALLOWED_KEYS: Final = frozenset({"index_type", "metric_type", "mmap.enabled", "d
 
 
 def auto_metric(field: FieldSchema) -> Metric:
-    """The metric of a definition that names none."""
+    """Return the default metric for a field."""
     if field.holds_signatures:
         return Metric.MHJACCARD
     if field.holds_terms:
         return Metric.BM25
     if field.data_type is DataType.ARRAY_OF_VECTOR and field.vector_type is DataType.BINARY_VECTOR:
         return Metric.MAX_SIM_HAMMING
-    # Of vectors that may be null only the elements can be compared.
+    # A vector array with nullable elements supports only element-level search.
     return AUTO_METRIC if field.element_nullable else _OTHER_METRICS.get(field.data_type, AUTO_METRIC)
 
 
 class Auto(Declaration):
-    """For dense vectors HNSW over raw floats, for sparse ones postings, for binary ones the exact search, but for
-    signatures MINHASH_LSH; for scalars whatever fits the field."""
+    """The AUTOINDEX type.
+
+    It uses HNSW on raw floats for dense vectors, an inverted index for sparse vectors, MINHASH_LSH for MinHash
+    signatures, brute force for other binary vectors, and a type that suits the field for scalars.
+    """
 
     name = "AUTOINDEX"
     data_types = FLOAT_TYPES | LIST_TYPES | {DataType.INT8_VECTOR, DataType.BINARY_VECTOR, DataType.SPARSE_FLOAT_VECTOR}
     metrics = FLOAT_METRICS | BINARY_METRICS | {Metric.BM25}
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Vectors take nothing but a metric; scalars must have an index type of their own."""
+        """Allow only a metric on a vector field; validate a scalar field against the type chosen for it."""
         if not field.data_type.is_vector:
             auto_scalar(field).check_field(params, field)
             return
@@ -57,7 +60,7 @@ class Auto(Declaration):
             raise IndexTypeNotServedError(f"index type AUTOINDEX on {field.data_type.label} field is not served yet")
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """The concrete type."""
+        """Choose the concrete index type."""
         if not field.data_type.is_vector:
             return auto_scalar(field).resolve(params, field)
         if params["metric_type"] == Metric.MHJACCARD:

@@ -1,5 +1,4 @@
-"""The base of index types: names, field types, metrics and parameters as class attributes, and the checks these
-allow."""
+"""The base class of index types, which declare their name, field types, metrics and parameters as attributes."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ FLOAT_METRICS = frozenset({Metric.L2, Metric.IP, Metric.COSINE})
 
 
 class Declaration:
-    """Base of index types: what most of them answer the same way. Holds nothing."""
+    """The stateless base class of index types, with default behaviour."""
 
     name: str
     data_types: frozenset[DataType] = frozenset()
@@ -29,23 +28,23 @@ class Declaration:
     file_version: int = 1
     answers_alone: bool = False
     builds_in_place: bool = False
-    """Whether a build makes use of `vectors.OwnVectors`, and so needs little memory beside them."""
+    """Whether a build may overwrite `vectors.OwnVectors`, and so needs little additional memory."""
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """The field's type must be one of `data_types`."""
+        """Raise `IndexParameterError` unless the field's type is in `data_types`."""
         for data_type in (field.data_type, field.vector_type):
             if data_type not in self.data_types:
                 raise IndexParameterError(f"data type {data_type.label} can't build with this index {self.name}")
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """As given, defaults filled in."""
+        """Resolve to this type, with defaults filled in."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), self.built(params), needs_file=True)
 
     def check_search(self, params: SearchParams, k: int) -> None:
-        """Nothing to check beyond the ranges."""
+        """Accept all parameters that are within their ranges."""
 
     def built(self, params: Mapping[str, str]) -> dict[str, Setting]:
-        """The build parameters with their defaults."""
+        """Return the parsed build parameters, with defaults filled in."""
         given: dict[str, Setting] = {
             one.name: one.parse(params[one.name]) for one in self.build_parameters if one.name in params
         }
@@ -53,5 +52,5 @@ class Declaration:
         return defaults | given
 
     def resident_bytes(self, file_bytes: int, params: Mapping[str, str]) -> int:
-        """All of the file: a search may touch any of it."""
+        """Count the whole file, since a search may touch any part of it."""
         return file_bytes

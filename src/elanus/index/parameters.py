@@ -1,6 +1,6 @@
-"""Declared parameters of indexes: how a value is read, its range, and Milvus's words for what is wrong with it.
+"""Index parameter declarations: parsing, valid ranges, and Milvus's error messages.
 
-Build parameters arrive as strings, search parameters as JSON values; the same declaration reads both.
+Build parameters arrive as strings and search parameters as JSON values; one declaration handles both.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ INTEGER: Final = re.compile(r"[+-]?\d+")
 
 
 class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
-    """An integer in [low, high]; `default` None means that the index chooses."""
+    """An integer in [low, high]. A `default` of None lets the index choose."""
 
     name: str
     low: int
@@ -28,7 +28,7 @@ class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
     default: int | None = None
 
     def parse(self, text: str) -> int:
-        """The value of a build parameter."""
+        """Parse a build parameter. Raises IndexParameterError if it is invalid."""
         text = text.strip()
         if text.lower() in ("true", "false"):
             raise IndexParameterError(f"invalid integer value, key: '{self.name}', value: '{text}': invalid parameter")
@@ -40,7 +40,7 @@ class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
         return value
 
     def check(self, value: object) -> int:
-        """The value of a search parameter."""
+        """Validate a search parameter. Raises SearchParameterError if it is invalid."""
         if isinstance(value, bool) or not isinstance(value, int):
             raise SearchParameterError(
                 f"Type conflict in json: param '{self.name}' ({_as_json(value)}) should be integer"
@@ -54,8 +54,10 @@ class IntegerParameter(msgspec.Struct, frozen=True, tag="integer"):
 
 
 class NumberParameter(msgspec.Struct, frozen=True, tag="number"):
-    """A float in [low, high], or in [low, high) if `is_open`. Where it `is_lenient`, a search's value outside counts as
-    the default."""
+    """A float in [low, high], or in [low, high) if `is_open`.
+
+    With `is_lenient`, an out-of-range search value falls back to the default.
+    """
 
     name: str
     low: float
@@ -65,7 +67,7 @@ class NumberParameter(msgspec.Struct, frozen=True, tag="number"):
     is_lenient: bool = False
 
     def parse(self, text: str) -> float:
-        """The value of a build parameter."""
+        """Parse a build parameter. Raises IndexParameterError if it is invalid."""
         try:
             value = float(text)
         except ValueError:
@@ -75,7 +77,7 @@ class NumberParameter(msgspec.Struct, frozen=True, tag="number"):
         return value
 
     def check(self, value: object) -> float:
-        """The value of a search parameter; Milvus takes a number as text, too."""
+        """Validate a search parameter. Numeric strings are accepted, as in Milvus."""
         if isinstance(value, str):
             value = _as_number(value)
         if isinstance(value, bool) or not isinstance(value, int | float):
@@ -98,19 +100,19 @@ class NumberParameter(msgspec.Struct, frozen=True, tag="number"):
 
 
 class FlagParameter(msgspec.Struct, frozen=True, tag="flag"):
-    """True or false."""
+    """A boolean parameter."""
 
     name: str
     default: bool | None = None
 
     def parse(self, text: str) -> bool:
-        """The value of a build parameter."""
+        """Parse a build parameter. Raises IndexParameterError if it is invalid."""
         if text.strip().lower() not in ("true", "false"):
             raise IndexParameterError(self._not_boolean(text))
         return text.strip().lower() == "true"
 
     def check(self, value: object) -> bool:
-        """The value of a search parameter; text as in a definition is read, too."""
+        """Validate a search parameter. The strings "true" and "false" are accepted too."""
         if isinstance(value, str) and value.lower() in ("true", "false"):
             return value.lower() == "true"
         if not isinstance(value, bool):
@@ -122,8 +124,10 @@ class FlagParameter(msgspec.Struct, frozen=True, tag="flag"):
 
 
 class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
-    """One of some names, in any spelling of case; read as it is spelled here. `refusal` is what a definition with
-    another name is told, `{}` standing for that name."""
+    """One of `choices`, matched case-insensitively and returned in its canonical spelling.
+
+    `refusal` is the error message for any other value, which replaces `{}`.
+    """
 
     name: str
     choices: tuple[str, ...]
@@ -131,14 +135,14 @@ class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
     refusal: str = "invalid value: {}"
 
     def parse(self, text: str) -> str:
-        """The value of a build parameter."""
+        """Parse a build parameter. Raises IndexParameterError if it is invalid."""
         found = self._find(text)
         if found is None:
             raise IndexParameterError(self.refusal.format(text))
         return found
 
     def check(self, value: object) -> str:
-        """The value of a search parameter."""
+        """Validate a search parameter. Raises SearchParameterError if it is invalid."""
         found = self._find(value)
         if found is None:
             raise SearchParameterError(self.refusal.format(value))
@@ -151,7 +155,7 @@ class ChoiceParameter(msgspec.Struct, frozen=True, tag="choice"):
 
 Parameter: TypeAlias = IntegerParameter | NumberParameter | FlagParameter | ChoiceParameter
 Setting: TypeAlias = bool | int | float | str
-"""What a parameter was read as."""
+"""The parsed value of a parameter."""
 
 
 def _as_json(value: object) -> str:

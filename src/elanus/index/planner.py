@@ -1,27 +1,26 @@
-"""Search through a row mask, with a promise.
+"""The search planner: chooses between an index and a scan, and guarantees recall under a filter.
 
-*The promise.* min(k, passing) rows come back, every one of them passing, at every selectivity and whatever the mask has
-to do with the query. Where no more than `NEARLY_ALL` of the rows pass, their recall, as a mean over queries like the
-data, is at least 0.95, however little effort the search parameters ask for, and no less than what the same parameters
-find without a mask. A mask that more rows pass, such as a few deletes, changes nothing: recall is what the parameters
-give. `testing.conformance_filtered` holds every index type to it, those of other packages too.
+*The guarantee.* A search returns min(k, passing) rows, all of which pass the mask, at any selectivity and however the
+mask correlates with the query. If at most `NEARLY_ALL` of the rows pass, mean recall over queries that resemble the
+data is at least 0.95, however low the search parameters are, and no lower than with the same parameters and no mask. A
+mask that passes more rows, such as a few deletes, changes nothing: the parameters determine recall.
+`testing.conformance.filtered_search` checks this for every index type, including plug-ins.
 
-An HNSW walk that merely drops the rows that fail breaks both halves: at 2 % passing, half of the answer is missing, and
-where the failing rows surround the query, all of it. So a filtered search goes one of two ways.
+An HNSW search that just drops failing rows breaks both parts: at 2 % selectivity half of the results are missing, and
+if the failing rows surround the query, all of them are. So a filtered search uses one of two strategies.
 
-*Neighbourhood*: ask the index, unfiltered, for the `width` nearest rows, with an effort that its calibration says finds
-them, and keep those that pass. If k of them pass, they are the k nearest passing rows, because everything nearer was
-seen. The answer proves itself, query by query; no estimate of the mask's correlation is needed. If fewer pass, their
-share is a local estimate of the selectivity and says how wide to look next. An index over codes is asked for more
-candidates than the width, again by its calibration, and these are scored from the vectors.
+*Post-filtering*: fetch the `width` nearest rows from the index without the filter, using calibrated search parameters
+that find them, and keep the rows that pass. If k pass, they are the k nearest passing rows, because every nearer row
+was seen. Each query thus verifies its own result, and no estimate of the mask's correlation is needed. If fewer pass,
+their fraction is a local selectivity estimate that sets the next width. A quantized index is asked for more candidates
+than the width, again by its calibration, and these are rescored from the raw vectors.
 
-*Exact*: score the passing rows. Its cost is known beforehand and falls with the selectivity, while the width grows.
+*Brute force*: score the passing rows. Its cost is known in advance and falls as fewer rows pass, while the width needed
+for post-filtering grows.
 
-A cost model in measured constants picks the cheaper way first; a neighbourhood that turned out too small is widened
-step by step, and only while that is estimated cheaper than scoring, so a search costs at most a small multiple of the
-exact one.
-
-If the index gives up early (a graph may leave rows unreachable), the exact search answers instead.
+A cost model with measured constants picks the cheaper strategy. A width that proves too small is increased step by
+step, but only while that is estimated to be cheaper than brute force, so a search costs at most a small multiple of
+brute force. If the index returns too few rows (a graph may have unreachable nodes), brute force is the fallback.
 """
 
 from __future__ import annotations
@@ -56,28 +55,33 @@ from elanus.model.types import Metric
 
 ATTEMPTS_MAX: Final = 3
 NEARLY_ALL: Final = 0.99
-"""Passing share above which a mask does not change how hard the index tries."""
+"""Above this passing fraction, a mask does not change the search parameters."""
 WIDENING_MAX: Final = 4
-"""Times wider an attempt is than the one before, however few rows passed there: a handful tells little, and a step too
-far costs more than one more step."""
+"""The maximum growth of the width per attempt, however few rows passed.
+
+A handful of rows is a poor estimate, and overshooting costs more than one extra attempt.
+"""
 WIDTH_ENTRIES_MAX: Final = 4 << 20
-"""Entries (queries x width) of one unfiltered answer held at once."""
+"""The maximum size (queries x width) of an unfiltered result held in memory at once."""
 FEW_SCORES: Final = 64
-"""Up to here a set tells sooner than NumPy that no two are equal."""
+"""Up to this many scores, a Python set detects ties faster than NumPy."""
 RANGE_FACTORS: Final = (4, 32)
-"""How far beyond k a search looks for rows outside `range_filter` before it scores all of them."""
+"""The multiples of k that a search with `range_filter` fetches from the index before it falls back to brute force."""
 
 
 EXACT: Final = "exact"
-"""The search parameter by which a caller asks for the very best rows, whatever an index would find."""
+"""The search parameter that requests exact results, bypassing any approximate index."""
 NO_EFFORT: Final = frozenset((EXACT, "radius", "range_filter"))
-"""Search parameters that do not say how hard an index is to try; all others do."""
+"""Search parameters that do not tune the index's recall; all others do."""
 
 
 @dataclass(frozen=True)
 class VectorSearch:
-    """`queries` float32 (q, dim), for binary and sparse vectors as their modules say; `params` as
-    `registry.validate_search` returned them, `radius` and `range_filter` included."""
+    """A vector search over one column.
+
+    `queries` is float32 (q, dim), or the layout defined by the binary or sparse column module. `params` come from
+    `registry.validate_search` and include `radius` and `range_filter`.
+    """
 
     queries: np.ndarray
     k: int
@@ -86,12 +90,14 @@ class VectorSearch:
 
 
 SearchRequest: TypeAlias = VectorSearch
-"""The same, as packages with index types of their own may know it."""
+"""An alias of `VectorSearch` that index plug-ins may use."""
 
 
 class Planned(NamedTuple):
-    """The way of a search that is still to be made: about how many microseconds it takes on one core, and what makes
-    it, on any thread. It is the way of every search that differs in its queries alone and has as many."""
+    """A search plan: its estimated microseconds on one core, and a function that runs it on any thread.
+
+    The plan is valid for any search that differs only in its query vectors and has the same number of them.
+    """
 
     cost_us: float
     run: Callable[[VectorSearch], BestRows]
@@ -100,10 +106,10 @@ class Planned(NamedTuple):
 def search_planned(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> BestRows:
-    """The k best kept rows of every query, with their exact scores. `index` None searches exactly; otherwise it indexes
-    all of `vectors`.
+    """Return each query's top k rows within the mask, with exact scores.
 
-    With `radius` in the parameters only rows inside the range count, and answers may be short.
+    If `index` is None the search uses brute force; otherwise the index must cover all of `vectors`. With a `radius`
+    parameter only rows within the range are hits, so results may be short.
     """
     return planned(index, vectors, request, mask).run(request)
 
@@ -111,16 +117,19 @@ def search_planned(
 def planned(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> Planned:
-    """`search_planned` with its way chosen, for a caller who runs it where its cost allows."""
+    """Plan `search_planned` without running it, so that the caller can choose a thread by its cost."""
     if index is not None:
-        check(index.row_count == len(vectors) and index.metric is request.metric, "the index is of other vectors")
+        check(
+            index.row_count == len(vectors) and index.metric is request.metric,
+            "the index does not match the vectors or the metric",
+        )
     codes = codes_of(index)
     if request.params.get(EXACT) and not isinstance(index, CompleteIndex):
         index = None
     if index is None and not isinstance(vectors, Vectors):
         return Planned(scored_cost_us(vectors, request.queries), partial(_search_column, vectors, mask))
     if mask is not None:
-        check(len(mask.keep) == len(vectors), "the mask is of other rows")
+        check(len(mask.keep) == len(vectors), "the mask and the vectors differ in length")
         mask = None if mask.count == len(vectors) else mask
     if isinstance(index, CompleteIndex):
         return Planned(index.queries_cost_us(request.queries, mask), partial(_search_complete, index, mask))
@@ -135,22 +144,22 @@ def planned(
 def estimate_us(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None = None
 ) -> float:
-    """Estimated microseconds of `search_planned` on one core, for who does not go on to make the search."""
+    """Estimate the microseconds of `search_planned` on one core, for callers that do not need the plan."""
     return planned(index, vectors, request, mask).cost_us
 
 
 def _search_complete(index: VectorIndex, mask: RowMask | None, request: VectorSearch) -> BestRows:
-    """By an index that needs nobody's help."""
+    """Search an exact index, which needs no post-filtering or rescoring."""
     return index.search(request.queries, request.k, mask, request.params)
 
 
 def _search_column(vectors: ScoredVectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
-    """All of a column that scores a whole query at once."""
+    """Scan a column that scores one query at a time."""
     scored = as_scored(vectors, request.metric, request.params)
     return search_scored(scored, request.queries, request.k, request.metric, mask, request.params)
 
 
-# --- the best k -----------------------------------------------------------------------------------------------------
+# --- top k ----------------------------------------------------------------------------------------------------------
 
 
 def _planned_best(
@@ -160,7 +169,7 @@ def _planned_best(
     mask: RowMask | None,
     codes: ByteCodes | None,
 ) -> Planned:
-    """The best k of whatever range: from the index, or from all kept rows where that is cheaper."""
+    """Plan a top-k search, ignoring any range: with the index, or with a scan if that is cheaper."""
     found = _planned_walk(index, vectors, request, mask, codes)
     return _planned_scan(vectors, request, mask, codes) if found is None else found
 
@@ -172,7 +181,7 @@ def _planned_walk(
     mask: RowMask | None,
     codes: ByteCodes | None,
 ) -> Planned | None:
-    """By the index; None where a look at all kept rows is cheaper."""
+    """Plan a search with the index; return None if scanning the passing rows is cheaper."""
     passing = len(vectors) if mask is None else mask.count
     if index is None or passing <= request.k:
         return None
@@ -190,10 +199,11 @@ def _planned_walk(
 
 
 def _goes_alone(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> bool:
-    """Whether each query of a call goes the way that it would go alone.
+    """Return whether each query of a batch must get the plan that it would get alone.
 
-    Many queries together are scored in a fraction of the time that they take alone. But who asks with an effort has
-    measured what it finds, in large calls as a rule, and is to find the same rows query by query."""
+    A batched scan is far cheaper per query. But a user who sets search parameters has usually measured recall with
+    large batches, and should get the same rows from single queries.
+    """
     takes_effort = not isinstance(index, InterimIndex) and not request.params.keys() <= NO_EFFORT
     return takes_effort and _is_nearly_all(mask)
 
@@ -201,7 +211,7 @@ def _goes_alone(index: VectorIndex, request: VectorSearch, mask: RowMask | None)
 def _planned_scan(
     vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None, codes: ByteCodes | None
 ) -> Planned:
-    """Of all kept rows: by way of codes that an index keeps, or from the vectors alone."""
+    """Plan a scan of all passing rows, over the index's SQ8 codes or over the raw vectors."""
     exact_us = _exact_us(vectors, request, mask)
     passing = len(vectors) if mask is None else mask.count
     if codes is not None and isinstance(vectors, Vectors) and passing > request.k:
@@ -212,7 +222,7 @@ def _planned_scan(
 
 
 def _search_coded(codes: ByteCodes, vectors: Vectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
-    """The kernel, and the library that compiles it, are loaded for searches that go this way, for no others."""
+    """Scan the SQ8 codes once their kernel is ready. Only searches with this plan load the kernel and numba."""
     if not codes.are_ready():
         return _exact(vectors, mask, request)
     return search_coded(codes, vectors, request.queries, request.k, request.metric, mask)
@@ -226,7 +236,7 @@ def _search_whole(index: VectorIndex, vectors: Vectors | ScoredVectors, request:
 
 
 def _exact(vectors: Vectors | ScoredVectors, mask: RowMask | None, request: VectorSearch) -> BestRows:
-    """The best k of all kept rows, of whatever range."""
+    """Return the top k passing rows by brute force, ignoring any range."""
     if isinstance(vectors, Vectors):
         return search_exact(vectors, request.queries, request.k, request.metric, mask)
     return search_scored(vectors, request.queries, request.k, request.metric, mask, {})
@@ -235,7 +245,7 @@ def _exact(vectors: Vectors | ScoredVectors, mask: RowMask | None, request: Vect
 def nearest(
     index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, width: int, params: SearchParams
 ) -> BestRows:
-    """The `width` nearest rows that the index finds, by their own scores."""
+    """Return the `width` nearest rows that the index finds, with exact scores."""
     if index.scores_exactly:
         return index.search(request.queries, width, None, params)
     count = min(index.row_count, index.candidates(width, params))
@@ -259,7 +269,7 @@ def _search_filtered(
 def _search_around(
     index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask, reach: _Reach
 ) -> BestRows:
-    """What passes within reach of each query; of those with too little there, ever farther, and in the end exactly."""
+    """Post-filter each query's nearest rows. Widen the search for queries with too few, then use brute force."""
     answer = empty_answer(len(request.queries), request.k, request.metric)
     left, pending = request, np.arange(len(request.queries))
     for _ in range(ATTEMPTS_MAX):
@@ -301,7 +311,7 @@ def _answer_exactly(
 
 
 def _ties_ordered(found: BestRows, metric: Metric) -> BestRows:
-    """Equal scores by row; indexes leave them as they met them."""
+    """Order equal scores by row; indexes return them in visit order."""
     if found.scores.size <= FEW_SCORES and len(set(found.scores.ravel().tolist())) == found.scores.size:
         return found
     tied = found.scores[:, 1:] == found.scores[:, :-1]
@@ -317,11 +327,12 @@ def _ties_ordered(found: BestRows, metric: Metric) -> BestRows:
 
 
 class _Reach(NamedTuple):
-    """How far around a query an attempt looks: at the `width` nearest rows, with `params` whose effort finds as many of
-    them as it takes on average to have k pass; with the user's own and no more where it is not `is_calibrated`.
+    """One post-filtering attempt: fetch the `width` nearest rows with `params`.
 
-    The rest of the width is there to have k pass nearly always. Where a row of it is missed, its successor takes its
-    place."""
+    The parameters are calibrated for the average number of rows needed for k to pass; if not `is_calibrated`, they are
+    the user's, unchanged. The rest of the width is a margin that makes k rows pass nearly always. If a row in the
+    margin is missed, the next one takes its place.
+    """
 
     width: int
     params: SearchParams
@@ -329,7 +340,7 @@ class _Reach(NamedTuple):
 
 
 def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None) -> _Reach:
-    """As if the mask had nothing to do with the query."""
+    """Choose the first attempt, assuming that the mask is independent of the query."""
     k, params = request.k, request.params
     if mask is None:
         return _Reach(k, params, is_calibrated=False)
@@ -340,19 +351,19 @@ def _first_reach(index: VectorIndex, request: VectorSearch, mask: RowMask | None
 
 
 def _is_nearly_all(mask: RowMask | None) -> bool:
-    """Whether the caller's own effort decides what is found, not a calibrated one."""
+    """Return whether so many rows pass that the caller's parameters apply instead of calibrated ones."""
     return mask is None or mask.count > NEARLY_ALL * len(mask.keep)
 
 
 def _wider(index: VectorIndex, request: VectorSearch, reach: _Reach, passed: float) -> _Reach:
-    """After an attempt in which so few passed. The passing rows may all stand at the far end."""
+    """Choose the next attempt after one where only `passed` rows passed. Passing rows may all be at the far end."""
     wanted = _width(request.k, (passed + 0.5) / reach.width)
     width = min(max(wanted, 2 * reach.width), WIDENING_MAX * reach.width)
     return _Reach(width, index.params_for(request.k, width, request.params))
 
 
 def _width(k: int, share: float) -> int:
-    """Nearest rows of which k pass where that share of all does: by the mean count and 1.5 standard deviations."""
+    """Return the width at which k rows pass at selectivity `share`: the mean plus 1.5 standard deviations."""
     return math.ceil((k + 1.5 * math.sqrt(k) + 1) / share)
 
 
@@ -364,7 +375,7 @@ def _exact_us(vectors: Vectors | ScoredVectors, request: VectorSearch, mask: Row
 
 
 def _index_us(index: VectorIndex, vectors: Vectors | ScoredVectors, request: VectorSearch, reach: _Reach) -> float:
-    """Scoring what it finds included; infinite where the width is most of the index, or where no width would do."""
+    """Estimate an attempt's cost with rescoring; infinite if the width is most of the index or is unreachable."""
     count = index.candidates(reach.width, reach.params)
     if reach.is_calibrated and (2 * reach.width > index.row_count or count > index.row_count):
         return math.inf
@@ -378,7 +389,7 @@ def _index_us(index: VectorIndex, vectors: Vectors | ScoredVectors, request: Vec
 
 
 def _search_radius(best: Planned, request: VectorSearch) -> BestRows:
-    """Of the best k those that are near enough."""
+    """Return the top k rows that are within the radius."""
     found = best.run(request)
     outside = ~in_range(found.scores, request.metric, request.params)
     found.rows[outside] = -1
@@ -389,7 +400,7 @@ def _search_radius(best: Planned, request: VectorSearch) -> BestRows:
 def _search_ring(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, mask: RowMask | None, request: VectorSearch
 ) -> BestRows:
-    """The best k of those that are neither too far nor too near."""
+    """Return the top k rows between `range_filter` and `radius`."""
     found_nearby = _ring_nearby(index, vectors, request, mask)
     if found_nearby is not None:
         return found_nearby
@@ -408,8 +419,11 @@ def _search_ring(
 def _ring_nearby(
     index: VectorIndex | None, vectors: Vectors | ScoredVectors, request: VectorSearch, mask: RowMask | None
 ) -> BestRows | None:
-    """The answer if the nearest few multiples of k hold it, k rows inside the range or a row already beyond it, and an
-    index finds them sooner than all rows are scored."""
+    """Try to answer a `range_filter` search from the index's nearest few multiples of k; otherwise return None.
+
+    This succeeds if they include k rows within the range or a row beyond the radius, and the index is cheaper than a
+    scan.
+    """
     radius_only = {name: value for name, value in request.params.items() if name != "range_filter"}
     for factor in RANGE_FACTORS:
         wider = replace(request, k=factor * request.k)

@@ -1,8 +1,7 @@
-"""Index types by name, and the two checks that every definition and every search passes.
+"""The registry of index types, and the validation of index definitions and search parameters.
 
-Serving a type takes a module with an `IndexType` and a line in one of the two tuples; a type of somebody else's comes
-from their package (`extensions`). A type that Milvus has and we do not is known here by name, so that its refusal
-says so.
+A built-in type needs a module with an `IndexType` and an entry in one of the two tuples; plug-in types come from
+`extensions`. Milvus types that are not supported are listed by name, so that the error can say so.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ from elanus.model.types import DataType, Metric
 INDEX_ROWS_MIN: Final = 1024
 """Segments with fewer rows get no index file: scanning them is faster."""
 GIVEN_VERSIONS: Final = 1000
-"""Added to the version of files that leave nulls out (`given`): releases that know none build others in their place."""
+"""Added to the version of files that omit nulls (`nullable`), so that releases without that support rebuild them."""
 
 _FILE_TYPES: Final[tuple[FileIndexType, ...]] = (
     Hnsw(),
@@ -94,7 +93,7 @@ _BY_FILE: Final = {one.name: one for one in _FILE_TYPES}
 _SCALARS: Final = {one.name: one for one in SCALAR_TYPES}
 
 NOT_SERVED: Final[Mapping[str, frozenset[DataType]]] = {"AISAQ": FLOAT_TYPES}
-"""By name, the field types that each would take."""
+"""Unsupported index types, with the field types that each would accept."""
 GPU_TYPES: Final = frozenset({"GPU_BRUTE_FORCE", "GPU_IVF_FLAT", "GPU_IVF_PQ", "GPU_CAGRA"})
 
 _METRICS_OF: Final = {
@@ -110,7 +109,7 @@ _RANGE_PARAMETERS: Final = tuple(
 
 
 def find_index_type(name: str) -> IndexType:
-    """The type of that name, in any spelling of case; `IndexParameterError` if there is none."""
+    """Return the index type with this name, in any case. Raises IndexParameterError if there is none."""
     upper = name.upper()
     if upper in GPU_TYPES:
         raise IndexTypeNotServedError(
@@ -129,9 +128,9 @@ def find_index_type(name: str) -> IndexType:
 
 
 def validate_definition(params: Mapping[str, str], field: FieldSchema) -> dict[str, str]:
-    """What CreateIndex stores: `params` with the type and the metric filled in and in canonical spelling.
+    """Validate a CreateIndex request and return the parameters to store, with canonical type and metric.
 
-    `params` are flat: `index_type`, `metric_type` and the build parameters together; unknown keys are kept.
+    `params` is flat: `index_type`, `metric_type` and the build parameters together. Unknown keys are kept.
     """
     kind = _find_for(params.get("index_type", ""), field)
     stored = {**params, "index_type": kind.name}
@@ -152,18 +151,18 @@ def validate_definition(params: Mapping[str, str], field: FieldSchema) -> dict[s
 
 
 def resolve(params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-    """What a stored definition really builds."""
+    """Return the concrete index that a stored definition builds."""
     return find_index_type(params.get("index_type", "")).resolve(params, field)
 
 
 def validate_search(
     index_type: str, metric: Metric, params: Mapping[str, object], k: int | None = None
 ) -> dict[str, object]:
-    """The search parameters that the index reads, checked; unknown keys are left out. Where `k` is given, a built
-    index must take them with it (`search_refusal`).
+    """Validate and return the search parameters that the index type uses, dropping unknown keys.
 
-    `index_type` is the definition's: an AUTOINDEX ignores engine parameters. `radius` and `range_filter` are checked
-    and returned as floats. Raises `SearchParameterError`.
+    If `k` is given, a built index must accept them with that k (see `search_refusal`). `index_type` is the
+    definition's, so AUTOINDEX ignores engine parameters. `radius` and `range_filter` are returned as floats. Raises
+    SearchParameterError if a parameter is invalid.
     """
     kind = find_index_type(index_type)
     known = (*kind.search_parameters, *_RANGE_PARAMETERS)
@@ -175,7 +174,7 @@ def validate_search(
 
 
 def search_refusal(index_type: str, params: SearchParams, k: int) -> str:
-    """Why a built index of that type refuses these checked parameters with this k; empty where it takes them."""
+    """Return why a built index of this type rejects these validated parameters with this k, or an empty string."""
     try:
         find_index_type(index_type).check_search(params, k)
     except SearchParameterError as error:
@@ -184,11 +183,12 @@ def search_refusal(index_type: str, params: SearchParams, k: int) -> str:
 
 
 def build(resolved: ResolvedIndex, vectors: Any, threads: int, given: Bools | None = None) -> Sequence[memoryview]:
-    """The index file of vectors as `contract.FileIndexType` wants them, as parts to be written one after the other.
-    Those that are `given` (None: all) are in it, unless the type answers alone; lists know which of theirs are.
+    """Build an index over `vectors` (see `contract.FileIndexType`) and return its file as consecutive buffers.
 
-    Runs for long: seconds per ten thousand rows; uses up to `threads` cores. IndexBuildError, whatever it was that the
-    type's own code or its library raised."""
+    Only the `given` rows (None: all) are indexed, unless the type `answers_alone`. Vector arrays carry their own null
+    mask. This takes seconds per ten thousand rows, on up to `threads` cores. Raises IndexBuildError for any untyped
+    error from the index type or its library.
+    """
     kind = _file_type(resolved.index_type)
     try:
         if isinstance(vectors, MultiVectors):
@@ -207,7 +207,7 @@ def build(resolved: ResolvedIndex, vectors: Any, threads: int, given: Bools | No
 
 
 def build_scalar(definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-    """The index file of a scalar column, as parts to be written one after the other. IndexBuildError as of `build`."""
+    """Build a scalar index and return its file as consecutive buffers. Raises IndexBuildError like `build`."""
     kind = _SCALARS[resolve(definition.params, field).index_type]
     try:
         return kind.build(definition, field, column)
@@ -218,18 +218,17 @@ def build_scalar(definition: IndexDefinition, field: FieldSchema, column: Column
 
 
 def is_scalar(index_type: str) -> bool:
-    """Whether a built index of that type answers filters."""
+    """Return whether this is a scalar index type, which serves filters."""
     return index_type in _SCALARS
 
 
 def load_scalar(index_type: str, data: memoryview, in_memory: bool = False) -> ScalarIndex:
-    """The scalar index in a file that the caller mapped; as `load`."""
+    """Open a scalar index from a mapped file, like `load`."""
     return _SCALARS[index_type].load(copied(data) if in_memory else data)
 
 
 def file_version(index_type: str, *, has_nulls: bool = False) -> int:
-    """Of the files that a built index of that type is read from, over a column with or without nulls; 0 where nobody
-    reads any."""
+    """Return the current file version of an index type for a column with or without nulls; 0 if it has no files."""
     try:
         kind = _SCALARS.get(index_type) or _BY_FILE.get(index_type) or find_extension(index_type.upper())
     except IndexParameterError:
@@ -241,26 +240,31 @@ def file_version(index_type: str, *, has_nulls: bool = False) -> int:
 
 
 def is_readable(file: IndexFile) -> bool:
-    """Whether a built index can be opened here. Files of another version of their type's format, older or newer, cannot
-    be, nor those of a package that is gone: the segment is searched without them until they are built again."""
+    """Return whether this process can open an index file.
+
+    It cannot if the file has another format version, older or newer, or its plug-in is missing. The segment is then
+    searched without the index until it is rebuilt.
+    """
     version = file_version(file.resolved_type)
     return file.version in (version, version + GIVEN_VERSIONS)
 
 
 def resident_bytes(index_type: str, file_bytes: int, params: Mapping[str, str]) -> int:
-    """How much memory a built index takes once it is loaded and searched; see `contract.FileIndexType`."""
+    """Estimate the memory that an index uses when loaded and searched; see `contract.FileIndexType`."""
     return (_SCALARS.get(index_type) or _file_type(index_type)).resident_bytes(file_bytes, params)
 
 
 def answers_alone(index_type: str) -> bool:
-    """Whether searches of a field with a built index of that type do without its vectors."""
+    """Return whether searches with an index of this type can do without the field's raw vectors."""
     return index_type not in _SCALARS and _file_type(index_type).answers_alone
 
 
 def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False) -> VectorIndex:
-    """The index in a file that the caller mapped; nothing is copied, unless `in_memory` asks for this process's memory.
-    `file` is the same one, where it is local, for types that read it piece by piece. `CorruptedError` if it is not one
-    of ours."""
+    """Open a vector index from a mapped file. Nothing is copied unless `in_memory` is set.
+
+    `file` is a handle to the same file if it is local, for types that read on demand. Raises CorruptedError if `data`
+    is not an index file.
+    """
     trailer = read_trailer(data)
     kind = _file_type(trailer.index_type)
 
@@ -277,12 +281,12 @@ def load(data: memoryview, file: ReadFile | None = None, in_memory: bool = False
 
 
 def lives_on_disk(index_type: str) -> bool:
-    """Whether a built index of that type is read from its file piece by piece."""
+    """Return whether an index of this type is read from disk on demand."""
     return isinstance(_file_type(index_type), DiskIndexType)
 
 
 def _find_for(name: str, field: FieldSchema) -> IndexType:
-    """The type of that name; what is not served and would not fit the field either is refused for the latter."""
+    """Find an index type. If it is both unsupported and unsuitable for the field, report the latter."""
     fitting = NOT_SERVED.get(name.upper())
     if fitting is not None and field.data_type not in fitting:
         raise IndexParameterError(f"data type {field.data_type.label} can't build with this index {name}")
@@ -297,7 +301,7 @@ def _file_type(name: str) -> FileIndexType:
 
 
 def metrics_of(kind: IndexType, data_type: DataType) -> frozenset[Metric]:
-    """By what an index of that type compares vectors of that type."""
+    """Return the metrics that an index type supports for a vector type."""
     return kind.metrics & _METRICS_OF.get(data_type, kind.metrics)
 
 
@@ -343,20 +347,22 @@ def _checked_list_metric(metric: str, field: FieldSchema) -> str:
 
 
 def _checked_extension(kind: IndexType, metric: str, field: FieldSchema) -> str:
-    """A metric of another package: exact search takes any, an index the ones it declares."""
+    """Validate a plug-in metric: FLAT accepts any, other index types only those they declare."""
     if field.data_type not in DENSE_TYPES:
         raise IndexParameterError(f"metric type {metric} compares dense vectors, not {field.data_type.label}")
     if metric not in kind.metrics and not isinstance(kind, Flat):
         raise IndexParameterError(
-            f"metric type {metric} comes from another package, and index type {kind.name} does not know it: "
-            "use FLAT or an index type of that package"
+            f"metric type {metric} comes from another package, and index type {kind.name} does not support "
+            "it: use FLAT or an index type of that package"
         )
     return metric
 
 
 def check_switches(index_type: str, params: Mapping[str, str]) -> None:
-    """Raise `IndexParameterError` unless a definition of that type may have these properties, which a later call can
-    change: whether its file is mapped, and whether the rows of its values are kept in memory."""
+    """Validate the alterable index properties, `mmap.enabled` and the offset cache.
+
+    Raises IndexParameterError if this index type does not allow their values.
+    """
     if "mmap.enabled" in params:
         check_mmap(index_type, params["mmap.enabled"])
     keeps_rows = params.get(OFFSET_CACHE, "false").lower()

@@ -1,9 +1,8 @@
-"""Scalar indexes by name, with Milvus's rules on which field takes which.
+"""The scalar index types, with Milvus's rules on which field types each accepts.
 
-Few structures stand behind the names: most are distinct values in order with the rows that hold each
-(`scalars.keyed`). A filter is answered with the same rows by a scan of the column, so that an index is a promise about
-speed alone. One thing a definition says of rows, indexed or not: with a cast function strings that spell numbers are
-compared as these (`model.index.CastPath`).
+The names map to only a few structures; most use sorted distinct values with the rows of each (`scalars.inverted`). A
+scan of the column returns the same rows, so an index affects only speed. The one exception applies to all rows, indexed
+or not: with a cast function, numeric strings are compared as numbers (`model.index.CastPath`).
 """
 
 from __future__ import annotations
@@ -29,25 +28,24 @@ from elanus.model.types import DataType
 
 CAST_TYPES: Final = frozenset({"BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"})
 WHOLE: Final = "JSON"
-"""The cast of an index of all that stands beneath a path."""
+"""The cast type that indexes everything below a path."""
 CAST_FUNCTIONS: Final = {"STRING_TO_DOUBLE": "DOUBLE"}
 INTEGERS: Final = frozenset({DataType.INT8, DataType.INT16, DataType.INT32, DataType.INT64})
 NUMBERS: Final = INTEGERS | {DataType.FLOAT, DataType.DOUBLE}
 
 
 class ScalarType(Declaration):
-    """Base of them: no metric, and the file of distinct values."""
+    """The base class of scalar index types: no metric, and by default an inverted index file."""
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """See the module's head."""
         return ResolvedIndex(self.name, None, {}, needs_file=True)
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """The file, as consecutive parts."""
+        """Build the index and return its file as consecutive buffers."""
         return keyed_file(self.name, indexed_values(definition, field, column))
 
     def load(self, data: memoryview) -> ScalarIndex:
-        """Open a file without copying it; `data` must stay unchanged and is kept alive."""
+        """Open an index file without copying it. `data` must not change, and the index holds a reference to it."""
         return KeyedIndex(data)
 
 
@@ -58,7 +56,7 @@ class Inverted(ScalarType):
     _elements: ClassVar = NUMBERS | {DataType.BOOL, DataType.VARCHAR}
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """JSON needs a cast type."""
+        """Check the field type. A JSON field needs a cast type."""
         if field.data_type is DataType.JSON:
             _check_cast(params)
             return
@@ -69,43 +67,42 @@ class Inverted(ScalarType):
             )
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """Documents are laid flat."""
+        """Build a flattened document index for the JSON cast, otherwise an inverted index."""
         if field.data_type is DataType.JSON and _cast_name(definition) == WHOLE:
             return document_file(self.name, column, definition.document_path(field))
         return super().build(definition, field, column)
 
     def load(self, data: memoryview) -> ScalarIndex:
-        """The index in this file: of documents, or of values of one type."""
+        """Open a document index or an inverted index, whichever the file holds."""
         return DocumentIndex(data) if is_of_documents(data) else KeyedIndex(data)
 
 
 class Bitmap(ScalarType):
-    """BITMAP: few distinct values, never the primary key."""
+    """BITMAP: for low-cardinality fields other than the primary key."""
 
     name = "BITMAP"
     _elements: ClassVar = INTEGERS | {DataType.BOOL, DataType.VARCHAR}
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Floats are refused too."""
+        """Reject the primary key and unsupported types, including floats."""
         if field.is_primary:
             raise IndexParameterError("create bitmap index on primary key not supported")
         if _value_type(field) not in self._elements:
             raise IndexParameterError("bitmap index are only supported on bool, int, string and array field")
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """A bit for each row and value; lists of rows where values are many."""
+        """Build one bitmap per value, or posting lists if the cardinality is high."""
         return keyed_file(self.name, indexed_values(definition, field, column), has_bitmaps=True)
 
 
 class Sorted(ScalarType):
-    """STL_SORT."""
+    """STL_SORT: sorted values, for numeric, string and timestamp fields."""
 
     name = "STL_SORT"
     supports_mmap = False
     _elements: ClassVar = NUMBERS | {DataType.VARCHAR, DataType.TIMESTAMPTZ}
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Ordered types only."""
         if field.data_type not in self._elements:
             raise IndexParameterError(
                 f"STL_SORT are only supported on numeric, varchar or timestamptz field, got {field.data_type.label}"
@@ -113,23 +110,22 @@ class Sorted(ScalarType):
 
 
 class Trie(ScalarType):
-    """Trie."""
+    """Trie: for string fields."""
 
     name = "Trie"
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Strings only."""
         if field.data_type is not DataType.VARCHAR:
             raise IndexParameterError("TRIE are only supported on varchar field")
 
 
 class Ngram(ScalarType):
-    """NGRAM."""
+    """NGRAM: accelerates LIKE on strings."""
 
     name = "NGRAM"
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Strings, or JSON cast to them, and both lengths."""
+        """Require a string field or a JSON path cast to VARCHAR, and both gram lengths."""
         if field.data_type is DataType.JSON:
             if "json_cast_type" not in params:
                 raise IndexParameterError("JSON field with ngram index must specify json_cast_type")
@@ -146,49 +142,45 @@ class Ngram(ScalarType):
             )
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """Distinct texts and their grams."""
+        """Index the distinct strings and their n-grams."""
         lengths = [int(definition.params[name]) for name in ("min_gram", "max_gram")]
         return gram_file(self.name, indexed_values(definition, field, column), lengths)
 
     def load(self, data: memoryview) -> ScalarIndex:
-        """The index in this file."""
         return GramIndex(data)
 
 
 class RTree(ScalarType):
-    """RTREE."""
+    """RTREE: for geometry fields."""
 
     name = "RTREE"
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Geometry only."""
         if field.data_type is not DataType.GEOMETRY:
             raise IndexParameterError(f"RTREE index can only be built on geometry field, got {field.data_type.label}")
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """A tree of bounding boxes."""
+        """Build a packed R-tree of bounding boxes."""
         return box_file(self.name, indexed_values(definition, field, column))
 
     def load(self, data: memoryview) -> ScalarIndex:
-        """The index in this file."""
         return BoxIndex(data)
 
 
 class Words(ScalarType):
-    """What fields with `enable_match` have by themselves; nobody can ask for it."""
+    """The full-text index that fields with `enable_match` get automatically. Users cannot request it."""
 
     name = WORDS
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """As of a type that does not exist."""
+        """Reject the type as if it did not exist."""
         raise IndexParameterError(f"invalid parameter[expected=valid index][actual=invalid index type: {self.name}]")
 
     def build(self, definition: IndexDefinition, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-        """The words of all texts, and where they stand."""
+        """Index all terms with their positions."""
         return words_file(self.name, field, column)
 
     def load(self, data: memoryview) -> ScalarIndex:
-        """The index in this file."""
         return WordIndex(data)
 
 
@@ -197,7 +189,7 @@ _BY_NAME: Final = {one.name: one for one in SCALAR_TYPES}
 
 
 def auto_scalar(field: FieldSchema) -> ScalarType:
-    """What AUTOINDEX means on a scalar field."""
+    """Return the index type that AUTOINDEX resolves to on a scalar field."""
     match _value_type(field):
         case DataType.BOOL:
             return _BY_NAME["BITMAP"]
@@ -208,14 +200,14 @@ def auto_scalar(field: FieldSchema) -> ScalarType:
         case DataType.JSON:
             return _BY_NAME["INVERTED"]
         case kind if (kind in INTEGERS or kind is DataType.VARCHAR) and not field.is_primary:
-            return _BY_NAME["BITMAP"]  # which has lists where values are many
+            return _BY_NAME["BITMAP"]  # falls back to posting lists at high cardinality
         case kind if kind in NUMBERS or kind is DataType.VARCHAR:
             return _BY_NAME["INVERTED"]
     raise IndexParameterError(f"create auto index on type:{field.data_type.label} is not supported")
 
 
 def indexed_values(definition: IndexDefinition, field: FieldSchema, column: Column) -> Indexed:
-    """What of a column such an index holds."""
+    """Extract the values that a scalar index covers from a column."""
     if field.data_type is not DataType.JSON:
         return column_values(column, field)
     name = _cast_name(definition)

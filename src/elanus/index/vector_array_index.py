@@ -1,13 +1,12 @@
-"""Indexes over lists of vectors: any dense index over all vectors of all rows, and which row each belongs to.
+"""Indexes over vector arrays: any dense index over all element vectors, plus the row of each.
 
-A search for whole rows (MAX_SIM and its kin) asks the inner index for the nearest vectors of every vector of the query.
-The rows these belong to are candidates. A candidate is not met by every vector of the query; where one did not meet it,
-the worst similarity that it did meet stands in (Lee and others 2023, "Rethinking the role of token retrieval in
-multi-vector retrieval"). The best by that sum are scored exactly by whoever asked.
+A row-level search (the MAX_SIM metrics) fetches the nearest elements for each query vector from the inner index. Their
+rows are the candidates. If a query vector did not retrieve a candidate, the worst similarity that it did retrieve is
+imputed (Lee and others 2023, "Rethinking the role of token retrieval in multi-vector retrieval"). The caller rescores
+the best candidates by that sum exactly. A plain metric needs none of this: each element is indexed as if it were a row.
 
-With a plain metric nothing of this is needed: the index is of the vectors, as if each were a row.
-
-The file: the inner file, then `bounds`, int64 (rows + 1): row r owns vectors bounds[r] to bounds[r + 1].
+The file is the inner index's file followed by `bounds`, int64 (rows + 1): row r owns vectors bounds[r] to bounds[r +
+1].
 """
 
 from __future__ import annotations
@@ -44,17 +43,17 @@ from elanus.index.scan.brute_force import empty_answer
 from elanus.index.scan.refine import CANDIDATES
 
 RETRIEVAL_RATIO: Final = 3
-"""Candidates for each row wanted."""
+"""Candidates per requested row."""
 VECTORS_PER_CANDIDATE: Final = 2
-"""Nearest vectors looked for, for each candidate wanted: several may be of one row."""
+"""Elements retrieved per candidate, since several may belong to the same row."""
 QUERY_VECTORS: Final = 8
-"""Vectors of a query, as costs are estimated."""
+"""The number of vectors per query that cost estimates assume."""
 
 
 def build_lists(
     kind: FileIndexType, resolved: ResolvedIndex, lists: MultiVectors, threads: int
 ) -> Sequence[memoryview]:
-    """The file for searches of whole rows."""
+    """Build the index file for row-level searches."""
     metric = resolved.metric
     assert metric is not None
     inner = kind.build(msgspec.structs.replace(resolved, metric=INNER_METRICS[metric]), lists.flat, threads)
@@ -63,21 +62,21 @@ def build_lists(
 
 
 def is_of_lists(trailer: Trailer) -> bool:
-    """Whether a file is what `build_lists` made for whole rows."""
+    """Return whether the file was made by `build_lists`."""
     return trailer.metric in LIST_METRICS
 
 
 class ListIndex:
-    """A mapped file."""
+    """A memory-mapped row-level index over vector arrays."""
 
     scores_exactly = False
 
     def __init__(self, data: memoryview, open_inner: Callable[[memoryview], VectorIndex]) -> None:
-        """`open_inner` opens the inner index's file, with which `data` begins."""
+        """`open_inner` opens the inner index, whose file is at the start of `data`."""
         trailer = read_trailer(data)
         inner, arrays = split_around(data, trailer)
         self._inner = open_inner(inner)
-        # Copied, so that what is opened in memory of this process keeps nothing mapped.
+        # Copied, so that an index loaded onto the heap does not keep the mapping alive.
         self._bounds: Rows = read_array(arrays, trailer, "bounds").copy()
         self.index_type = trailer.index_type
         self.metric = trailer.metric
@@ -86,11 +85,11 @@ class ListIndex:
         self.size_bytes = len(data)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract; queries are as `multi` says, and scores those of the module's head."""
+        """Return the best rows by imputed score. Queries are packed as described in `columns.vector_arrays`."""
         answer = empty_answer(len(queries), k, self.metric)
         for place, query in enumerate(queries):
             floats = query[~np.isnan(query)]
-            check(len(floats) % self.dimension == 0, "a query of broken vectors")
+            check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
             if not len(floats) or not self._inner.row_count:
                 continue
             rows, scores = self._candidates(floats.reshape(-1, self.dimension), k, params)
@@ -102,7 +101,7 @@ class ListIndex:
         return answer
 
     def _candidates(self, asked: Floats, k: int, params: SearchParams) -> tuple[Rows, Floats]:
-        """Rows of which a vector was met, and the sum of similarities of each."""
+        """Return the rows with a retrieved element, and each row's sum of similarities."""
         width = min(self._inner.row_count, VECTORS_PER_CANDIDATE * k)
         found = self._inner.search(
             packed_bits(asked) if self.metric in BINARY_LIST_METRICS else asked, width, None, params
@@ -112,7 +111,7 @@ class ListIndex:
         worst = np.where(met, sign * found.scores, np.inf).min(axis=1)
         places, at = np.nonzero(met)
         rows = np.searchsorted(self._bounds, found.rows[places, at], side="right") - 1
-        # The first of a vector's hits in a row is its best.
+        # A query vector's first hit in a row is its best.
         _, first = np.unique(places * self.row_count + rows, return_index=True)
         gains = (sign * found.scores[places, at] - worst[places])[first]
         chosen, owner = np.unique(rows[first], return_inverse=True)
@@ -120,16 +119,15 @@ class ListIndex:
         return chosen.astype(np.int64), total.astype(np.float32)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         planned = params.get(CANDIDATES, 0)
         return max(RETRIEVAL_RATIO * k, planned if isinstance(planned, int) else 0)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Nothing is promised: under a filter, rows are scored one by one."""
+        """Report every rank as unreachable, so that filtered searches use brute force."""
         return {**params, CANDIDATES: self.row_count + 1}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Of a query of `QUERY_VECTORS`, the exact scores of the candidates included."""
+        """Estimate a query of `QUERY_VECTORS` vectors, including the rescoring of the candidates."""
         inner = self._inner.cost_us(min(self._inner.row_count, VECTORS_PER_CANDIDATE * k), params)
         scored = k * math.ceil(self._inner.row_count / max(self.row_count, 1))
         return QUERY_VECTORS * (inner + scored * self.dimension * PRODUCT_NS / 1000)

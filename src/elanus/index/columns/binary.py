@@ -1,11 +1,11 @@
-"""Binary vectors: eight dimensions to a byte, compared bit by bit, exactly.
+"""Exact search over binary vectors, packed eight dimensions per byte.
 
-With h the number of bits in which a row differs from a query, and r and q how many each has, they share
-(r + q - h) / 2 bits, so that every metric follows from h and r.
+Let h be the number of bits in which a row differs from a query, and r and q the number of bits set in each. They share
+(r + q - h) / 2 bits, so every metric can be derived from h and r.
 
-HAMMING counts the bits that differ. JACCARD is 1 - |a and b| / |a or b|, that is h / |a or b|, and 0 between two
-vectors without a bit. SUBSTRUCTURE is 0 where every bit of the query is set in the row, SUPERSTRUCTURE where every bit
-of the row is set in the query; a row that fails either is no hit. MHJACCARD compares numbers, not bits: `signatures`.
+HAMMING counts the differing bits. JACCARD is 1 - |a and b| / |a or b|, which equals h / |a or b|, and is 0 between two
+all-zero vectors. SUBSTRUCTURE is 0 if every bit of the query is set in the row, and SUPERSTRUCTURE if every bit of the
+row is set in the query; other rows are not hits. MHJACCARD compares hash values rather than bits: see `minhash`.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ BINARY_METRICS: Final = frozenset(
 )
 BYTE_NS: Final = 0.06
 ROW_NS: Final = 10.0
-"""Cost of one query for each byte and row. Measured at 100k rows of 768 bits."""
+"""Cost of one query per byte and per row, measured on 100k rows of 768 bits."""
 COUNT_ROWS: Final = 1 << 14
 MOVED_BITS: Final = np.uint8(0b00010001)
-"""Bits of a sample's bytes that come from another row."""
+"""The bits of each byte that a perturbed sample takes from another row."""
 
 
 @dataclass(frozen=True)
 class BinaryVectors:
-    """`values` is uint8 (n, dim / 8), C-contiguous, and never changes."""
+    """A column of binary vectors. `values` is immutable, C-contiguous uint8 of shape (n, dim / 8)."""
 
     values: Bytes
 
@@ -52,7 +52,6 @@ class BinaryVectors:
         return len(self.values)
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """See `scored.ScoredVectors`."""
         return (self.values.size * BYTE_NS + len(self) * ROW_NS) * len(queries) / 1000
 
     @cached_property
@@ -61,7 +60,7 @@ class BinaryVectors:
         return np.concatenate([np.bitwise_count(block).sum(axis=1, dtype=np.float32) for block in blocks])
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """See `scored.ScoredVectors`; rows that fail SUBSTRUCTURE or SUPERSTRUCTURE are left out."""
+        """Score the rows, omitting those that fail SUBSTRUCTURE or SUPERSTRUCTURE."""
         query = np.ascontiguousarray(query, np.uint8)
         chosen = np.arange(len(self)) if rows is None else rows
         differing = hamming(query, self.values if rows is None else self.values[rows]).astype(np.float32)
@@ -81,13 +80,13 @@ class BinaryVectors:
 
 
 def _jaccard(counted: Floats, differing: Floats) -> Floats:
-    """From the bits of both sides together, where shared ones count twice, and those that differ."""
+    """Compute Jaccard distances from the sum of both sides' bit counts and the number of differing bits."""
     union = (counted + differing) / 2
     return np.divide(differing, union, out=np.zeros(len(union), np.float32), where=union > 0)
 
 
 def sample_bits(values: Bytes, metric: Metric) -> Sample:
-    """Queries to calibrate an index with: rows left out, and rows with some bits of others."""
+    """Build calibration queries: leave-one-out rows, and rows with some bits taken from other rows."""
     rows, away = sample_rows(len(values))
     moved = values[rows] ^ ((values[rows] ^ values[away]) & MOVED_BITS)
     column = BinaryVectors(values)
@@ -100,7 +99,7 @@ def sample_bits(values: Bytes, metric: Metric) -> Sample:
 
 
 class BinFlat(Declaration):
-    """BIN_FLAT: the column itself, scanned."""
+    """BIN_FLAT: a brute-force scan of the column."""
 
     name = "BIN_FLAT"
     data_types = LIST_TYPES | {DataType.BINARY_VECTOR}
@@ -108,5 +107,5 @@ class BinFlat(Declaration):
     build_parameters = (BITS,)
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Needs no file."""
+        """Resolve to an index without a file."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), {}, needs_file=False)

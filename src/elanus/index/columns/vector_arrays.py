@@ -48,8 +48,11 @@ PRODUCT_NS: Final = 0.2
 
 @dataclass(frozen=True)
 class MultiVectors:
-    """`values` is a large_binary array without nulls; every row holds whole vectors of `dimension` floats. With
-    `may_lack` some of the vectors may be null (see `model.elements`), which only a search of elements can do with."""
+    """A column of vector arrays.
+
+    `values` is a large_binary array without nulls; each row holds whole vectors of `dimension` floats. With `may_lack`,
+    elements may be null (see `model.elements`), which only element-level search supports.
+    """
 
     values: pa.Array
     dimension: int
@@ -73,7 +76,6 @@ class MultiVectors:
         return len(self.values)
 
     def cost_us(self, queries: np.ndarray) -> float:
-        """See `scored.ScoredVectors`."""
         return self._stored.size * queries.size / self.dimension * PRODUCT_NS / 1000
 
     @cached_property
@@ -86,7 +88,7 @@ class MultiVectors:
 
     @cached_property
     def given(self) -> npt.NDArray[np.bool_] | None:
-        """Which vectors are not null; None: all."""
+        """The mask of non-null vectors, or None if there are no nulls."""
         return given_vectors(self._stored) if self.may_lack else None
 
     @cached_property
@@ -122,20 +124,19 @@ class MultiVectors:
         return BinaryVectors(self._filled) if self._is_binary else Vectors(self._filled)
 
     def rows_of(self, elements: Rows) -> Rows:
-        """The row of each element."""
+        """Return the row of each element."""
         return np.asarray(np.searchsorted(self.bounds, elements, side="right") - 1, np.int64)
 
     def elements_in(self, mask: RowMask | None) -> RowMask | None:
-        """The mask over elements that keeps those of the kept rows, but for nulls."""
+        """Expand a row mask to an element mask that also excludes null elements."""
         if mask is None:
             return None if self.given is None else RowMask.of(self.given)
         keep = repeated(mask.keep, np.diff(self.bounds))
         return RowMask.of(keep if self.given is None else keep & self.given)
 
     def scored(self, query: np.ndarray, metric: Metric, rows: Rows | None) -> Scored:
-        """See `scored.ScoredVectors`."""
         floats = query[~np.isnan(query)]
-        check(len(floats) % self.dimension == 0, "a query of broken vectors")
+        check(len(floats) % self.dimension == 0, "the query length is not a multiple of the dimension")
         asked = floats.reshape(-1, self.dimension)
         chosen = np.arange(len(self)) if rows is None else rows
         chosen = chosen[self.bounds[chosen + 1] > self.bounds[chosen]]
@@ -149,7 +150,7 @@ class MultiVectors:
         return Scored(chosen, best.sum(axis=1, dtype=np.float64).astype(np.float32))
 
     def _pairs(self, asked: Floats, metric: Metric, members: Rows) -> Floats:
-        """Scores of the given vectors with those of the query, (m, vectors of the query)."""
+        """Score the elements `members` against the query's vectors, with shape (m, query vectors)."""
         match metric:
             case Metric.MAX_SIM | Metric.MAX_SIM_COSINE:
                 return np.asarray(self._units[members] @ normalised(asked).T)
@@ -162,7 +163,7 @@ class MultiVectors:
             case Metric.MAX_SIM_HAMMING | Metric.MAX_SIM_JACCARD:
                 column, inner = BinaryVectors(self._filled[members]), INNER_METRICS[metric]
                 return np.stack([column.scored(bits, inner, None).scores for bits in packed_bits(asked)], axis=1)
-        raise InvariantError(f"{metric} does not compare lists of vectors")
+        raise InvariantError(f"{metric} does not compare vector arrays")
 
 
 def packed_bits(asked: Floats) -> Stored:

@@ -1,6 +1,6 @@
-"""Scalar indexes: files that say which rows hold which values, and how they answer the leaves of a filter.
+"""Scalar indexes: files that map values to rows, and the lookups that answer filter predicates from them.
 
-`values` makes of a column what is indexed, `keys` are the distinct values in order, `holders` the rows of each, `keyed`
-an index of those three. `contract` is what the rest of the package sees. An answer is always that of a scan over the
-column, or a set of rows that holds it.
+`extract` gets the indexed values from a column, `dictionary` holds the sorted distinct values, `postings` the rows of
+each, and `inverted` combines the three. `contract` is the interface to the rest of the package. A lookup always returns
+the rows that a scan would, or a superset of them.
 """

@@ -1,4 +1,4 @@
-"""What all mapped scalar indexes share: the file's own words, and the rows whose field is NULL."""
+"""The base of memory-mapped scalar indexes: file metadata and the NULL mask."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from elanus.index.scalars.file import VALID, MappedFile, ScalarTrailer
 from elanus.model.columns import Mask
 
 MASK_COST: Final = 1 / 4
-"""Of a row of a mask that is made and read, in numeric comparisons."""
+"""Cost per row of building and reading a mask, in numeric comparisons."""
 
 
 class MappedIndex:
-    """A mapped file; see `contract.ScalarIndex`."""
+    """The base class of memory-mapped implementations of `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         self.file = MappedFile(data)
 
     @property
     def trailer(self) -> ScalarTrailer:
-        """What the file says of itself."""
+        """The file's metadata."""
         return self.file.trailer
 
     @property
@@ -34,28 +34,28 @@ class MappedIndex:
 
     @property
     def row_count(self) -> int:
-        """Rows of the column."""
+        """The number of rows in the column."""
         return self.trailer.row_count
 
     @property
     def size_bytes(self) -> int:
-        """Of the file."""
+        """The size of the file."""
         return len(self.file.data)
 
     @cached_property
     def valid(self) -> Mask | None:
-        """Rows whose field is not NULL; None where all."""
+        """The mask of non-NULL rows, or None if there are no NULLs."""
         return self.file.mask(VALID)
 
     def known(self) -> Mask | None:
-        """Rows on which a predicate is not UNKNOWN."""
+        """Return the rows on which a predicate is not UNKNOWN."""
         return self.valid
 
     def null_rows(self) -> Mask:
-        """Rows whose field is NULL."""
+        """Return the rows whose field is NULL."""
         return np.zeros(self.row_count, np.bool_) if self.valid is None else ~self.valid
 
     def flags(self, mask: Callable[[], Mask]) -> Lookup:
-        """The answer of a mask that the file holds as bits, known of every row."""
+        """Return a lookup for a mask stored in the file, which is never UNKNOWN."""
         count = self.row_count
         return Lookup(self.index_type, MASK_COST * count, count, mask, lambda: None)

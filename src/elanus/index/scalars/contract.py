@@ -1,7 +1,7 @@
-"""The contract between scalar index types and those who use them.
+"""The interface between scalar index types and their users.
 
-Rows are offsets in the column. Flat values are NumPy arrays (BOOL as uint8) or large_string; places are those of
-distinct values in their order.
+Rows are offsets in the column. Flat values are NumPy arrays (BOOL as uint8) or large_string. "Places" are ordinals in
+the sorted distinct values.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from elanus.model.columns import Mask, Rows, Values
 from elanus.model.types import DataType
 
 Places: TypeAlias = range | Rows
-"""Distinct values by their places: consecutive ones, or any, ascending."""
+"""Ordinals of distinct values: a contiguous range, or an ascending array."""
 Path: TypeAlias = tuple[str | int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Indexed:
-    """What of a column is indexed: value i is of row `owners[i]`, ascending.
+    """The values to index: value i belongs to row `owners[i]`, in ascending row order.
 
-    `value_type` is the type of one value; `is_list`: a row may own many. `path` is where in a JSON document they stand,
-    None of other fields; `numeric_texts`: strings that spell numbers are among them as these. `valid`: the rows whose
-    field is not NULL (None: all). `solid`: the rows where EXISTS holds, of JSON paths.
+    `value_type` is the type of one value, and with `is_list` a row may have many. `path` is their JSON path, or None
+    for other fields. With `numeric_texts`, numeric strings are included as numbers. `valid` marks the non-NULL rows
+    (None: all). For JSON paths, `solid` marks the rows where EXISTS is true.
     """
 
     row_count: int
@@ -40,7 +40,7 @@ class Indexed:
 
 
 class ScalarIndex(Protocol):
-    """A built index, mapped. Immutable; any number of threads may ask it at once."""
+    """A built, memory-mapped scalar index. It is immutable and safe for concurrent lookups."""
 
     @property
     def index_type(self) -> str:
@@ -49,14 +49,14 @@ class ScalarIndex(Protocol):
 
     @property
     def row_count(self) -> int:
-        """Rows of the column it was built over."""
+        """The number of rows in the indexed column."""
         ...
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the file it is mapped from."""
+        """The size of the index file in bytes."""
         ...
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """Its answer to a leaf over its field, without `!=`; None where it has none."""
+        """Return a lookup for a predicate on its field (never `!=`), or None if the index cannot answer it."""
         ...

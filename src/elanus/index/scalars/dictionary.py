@@ -1,4 +1,4 @@
-"""The distinct values of an index in ascending order, texts by their bytes; where a constant stands among them."""
+"""The dictionary of an index: its sorted distinct values (strings bytewise), and searches in it."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from elanus.index.scalars.contract import Places
 from elanus.model.columns import Rows, Values
 
 EXACT_MAX = 1 << 53
-"""Integers below it in size are the same as doubles, and no other integer becomes one of them."""
+"""An integer of smaller magnitude is exact as a double, and no other integer rounds to it."""
 
 
 class Distinct(NamedTuple):
-    """The distinct values ascending, and of each value given its place among them."""
+    """The sorted distinct values, and the ordinal of each input value."""
 
     keys: Values
     places: Rows
 
 
 def distinct(values: Values) -> Distinct:
-    """The distinct values among these, none of which is NaN."""
+    """Dictionary-encode values, none of which may be NaN."""
     if isinstance(values, np.ndarray):
         return _distinct_numbers(values)
     encoded = pc.dictionary_encode(values)
@@ -42,7 +42,7 @@ def distinct(values: Values) -> Distinct:
 
 
 def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
-    """What `np.unique` finds, which holds the interpreter's lock for 100 ms on its way through a million values."""
+    """Compute what `np.unique` does, which would hold the GIL for 100 ms per million values."""
     order = np.argsort(values, kind="stable")
     ordered = values[order]
     other = np.ones(len(values), np.bool_)
@@ -54,18 +54,18 @@ def _distinct_numbers(values: npt.NDArray[Any]) -> Distinct:
 
 
 def in_relation(keys: Values, symbol: str, value: Any) -> range:
-    """The keys that stand in that relation (not `!=`) to a constant of their type."""
+    """Return the keys that satisfy `key <symbol> value`, for any comparison except `!=`."""
     return range(*sorted_span(keys, symbol, value))
 
 
 def within(first: range, second: range) -> range:
-    """The places in both."""
+    """Intersect two ranges."""
     start = max(first.start, second.start)
     return range(start, max(start, min(first.stop, second.stop)))
 
 
 def with_prefix(keys: pa.Array, prefix: str) -> range:
-    """The texts that begin so: UTF-8 has no byte 0xFF, so they lie below the prefix with one behind."""
+    """Return the strings with this prefix. UTF-8 has no byte 0xFF, so they all sort below prefix + 0xFF."""
     start, _ = sorted_span(keys, ">=", prefix)
     beyond = pa.array([prefix.encode() + b"\xff"], pa.large_binary())
     stop = pc.search_sorted(keys.cast(pa.large_binary()), beyond, side="left")
@@ -73,7 +73,7 @@ def with_prefix(keys: pa.Array, prefix: str) -> range:
 
 
 def members(keys: Values, wanted: ValueSet) -> Places:
-    """The keys that are in the set, whose members are of the keys' type."""
+    """Return the keys that are in `wanted`, whose members must have the keys' type."""
     if isinstance(wanted, StringSet):
         return _found(keys, wanted.values)
     if isinstance(wanted, BoolSet):
@@ -82,7 +82,7 @@ def members(keys: Values, wanted: ValueSet) -> Places:
 
 
 def _narrowed(wanted: NumberSet, dtype: np.dtype[Any]) -> npt.NDArray[Any]:
-    """The members that the dtype can hold."""
+    """Return the members that `dtype` can represent."""
     values = wanted.values
     if dtype.kind == "i" and values.dtype != dtype:
         limits = np.iinfo(dtype)

@@ -1,4 +1,4 @@
-"""From a column to what of it is indexed: NULLs left out, JSON paths read, lists laid flat."""
+"""Extracts the values to index from a column: drops NULLs, reads JSON paths and flattens arrays."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType
 
 JSON_TYPES: Final = {"BOOL": DataType.BOOL, "DOUBLE": DataType.DOUBLE, "VARCHAR": DataType.VARCHAR}
-"""Casts of a JSON path index, by the name of one value's type; ARRAY_ before it for lists of them."""
+"""The value types of a JSON path index by cast name. The prefix ARRAY_ denotes arrays of them."""
 LIST_PREFIX: Final = "ARRAY_"
 
 
 class Cast(NamedTuple):
-    """What a JSON path index holds; `numeric_texts`: strings that spell a number are among the numbers."""
+    """What a JSON path index covers. With `numeric_texts`, numeric strings count as numbers."""
 
     path: Path
     value_type: DataType
@@ -31,7 +31,7 @@ class Cast(NamedTuple):
 
 
 def column_values(column: Column, field: FieldSchema) -> Indexed:
-    """The values of a field, or the elements of an ARRAY field."""
+    """Extract the values of a field, or the elements of an ARRAY field."""
     count = len(column)
     if field.data_type is DataType.ARRAY:
         view = ListView.of(column.values)
@@ -48,7 +48,7 @@ def column_values(column: Column, field: FieldSchema) -> Indexed:
 
 
 def path_values(column: Column, cast: Cast) -> Indexed:
-    """The values at a JSON path that are of the cast's type, no others."""
+    """Extract the values at a JSON path that have the cast's type."""
     if cast.is_list:
         return _list_values(column, cast)
     found = json_shredding.shred_column(column, cast.path)
@@ -78,7 +78,7 @@ def _list_values(column: Column, cast: Cast) -> Indexed:
 
 
 def of_type(found: json_shredding.Shred, value_type: DataType) -> Mask:
-    """Which of decoded values are of a cast's type."""
+    """Return the mask of shredded values that have this type."""
     match value_type:
         case DataType.BOOL:
             return np.asarray(found.kinds == json_shredding.BOOL)
@@ -88,7 +88,7 @@ def of_type(found: json_shredding.Shred, value_type: DataType) -> Mask:
 
 
 def shredded(found: json_shredding.Shred, value_type: DataType) -> Values:
-    """Decoded values of that type; fillers where they are not."""
+    """Return the shredded values of this type, with placeholders for the others."""
     match value_type:
         case DataType.BOOL:
             return found.integers.astype(np.uint8)
@@ -102,7 +102,7 @@ def _flat(values: Values) -> Values:
 
 
 def _kept(indexed: Indexed, kept: Mask | None) -> Indexed:
-    """Without the values that are not kept, and without NaN, to which nothing compares equal, less or greater."""
+    """Drop the values outside `kept`, and NaN, which fails every comparison."""
     values: Values = indexed.values
     if isinstance(values, np.ndarray) and values.dtype.kind == "f":
         numbers = ~np.isnan(values)
@@ -114,10 +114,10 @@ def _kept(indexed: Indexed, kept: Mask | None) -> Indexed:
 
 
 def packed(mask: Mask) -> npt.NDArray[Any]:
-    """One bit a row, least significant first."""
+    """Pack a mask into a bitmap, least significant bit first."""
     return np.packbits(mask, bitorder="little")
 
 
 def unpacked(bits: npt.NDArray[np.uint8], count: int) -> Mask:
-    """The inverse of `packed`."""
+    """Invert `packed`."""
     return np.unpackbits(bits, count=count, bitorder="little").view(np.bool_)

@@ -1,4 +1,4 @@
-"""The file of a scalar index: arrays, then a trailer that says what they are; laid out as `index.file` says."""
+"""The scalar index file format: arrays followed by a descriptive trailer, laid out as in `index.file`."""
 
 from __future__ import annotations
 
@@ -22,18 +22,23 @@ SOLID: Final = "solid"
 
 
 class DocumentPath(msgspec.Struct, frozen=True):
-    """A path in an index of documents. Of each section of values the keys that stand there, from and to, and so of the
-    rows where EXISTS holds of something else."""
+    """One path of a JSON document index.
+
+    `spans` holds the path's (start, stop) keys in each value section, then its range of rows where EXISTS is true of
+    some other value.
+    """
 
     path: Path
     spans: tuple[tuple[int, int], ...]
 
 
 class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a scalar index file holds; see `contract.Indexed`. `gram_lengths`: bytes of the grams that have postings.
-    `level_count`: levels of a tree of boxes. `analyzer`: the version of what made terms of texts.
-    `is_documents`: of all that stands beneath `path`; `paths` are those that it knows, and with `knows_all` there is
-    nothing at others."""
+    """The description of a scalar index file; see also `contract.Indexed`.
+
+    `gram_lengths` are the indexed n-gram lengths in bytes. `level_count` is the height of an R-tree. `analyzer` is the
+    version of the analyzer that produced the terms. `is_documents` marks an index of everything below `path`; `paths`
+    lists the paths it covers, and with `knows_all` no document has any other.
+    """
 
     index_type: str
     row_count: int
@@ -51,25 +56,25 @@ class ScalarTrailer(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def trailer_of(index_type: str, indexed: Indexed) -> ScalarTrailer:
-    """What every kind says."""
+    """Return the trailer fields common to all scalar index types."""
     return ScalarTrailer(
         index_type, indexed.row_count, int(indexed.value_type), indexed.is_list, indexed.path, indexed.numeric_texts
     )
 
 
 def written(arrays: Mapping[str, npt.NDArray[Any]], trailer: ScalarTrailer, indexed: Indexed) -> Sequence[memoryview]:
-    """The parts of the file, with the rows that have a value."""
+    """Serialize the arrays, plus the non-NULL and EXISTS masks, as consecutive buffers."""
     masks = {name: mask for name, mask in ((VALID, indexed.valid), (SOLID, indexed.solid)) if mask is not None}
     return write_arrays({**arrays, **{name: packed(mask) for name, mask in masks.items()}}, trailer, MAGIC)
 
 
 def is_of_documents(data: memoryview) -> bool:
-    """Whether a file is that of an index of documents. `CorruptedError` if it is not one of ours."""
+    """Return whether the file is a JSON document index. Raises CorruptedError if it is not a scalar index."""
     return read_trailer_as(data, ScalarTrailer, MAGIC).is_documents
 
 
 class MappedFile:
-    """A mapped file. `CorruptedError` if it is not one of ours."""
+    """A memory-mapped scalar index file. The constructor raises CorruptedError if it is invalid."""
 
     def __init__(self, data: memoryview) -> None:
         self.data = data
@@ -77,29 +82,29 @@ class MappedFile:
         self.value_type = DataType(self.trailer.value_type)
 
     def array(self, name: str) -> npt.NDArray[Any]:
-        """The section of this name."""
+        """Return the section with this name."""
         return read_array(self.data, self.trailer, name)
 
     def has(self, name: str) -> bool:
-        """Whether there is such a section."""
+        """Return whether the section exists."""
         return name in self.trailer.sections
 
     def mask(self, name: str) -> Mask | None:
-        """A section of one bit a row; None where there is none."""
+        """Unpack a bitmap section, or return None if it does not exist."""
         return unpacked(self.array(name), self.trailer.row_count) if self.has(name) else None
 
     def texts(self, name: str) -> pa.Array:
-        """Texts that `text_arrays` laid out, viewing the file."""
+        """Return a zero-copy view of strings stored by `value_arrays`."""
         offsets, data = self.array(f"{name}_offsets"), self.array(f"{name}_bytes")
         return pa.LargeStringArray.from_buffers(len(offsets) - 1, pa.py_buffer(offsets), pa.py_buffer(data))
 
     def values(self, name: str) -> Values:
-        """Values that `value_arrays` laid out."""
+        """Return values stored by `value_arrays`."""
         return self.array(name) if self.has(name) else self.texts(name)
 
 
 def value_arrays(name: str, values: Values) -> dict[str, npt.NDArray[Any]]:
-    """Values as sections."""
+    """Convert values to file sections."""
     if isinstance(values, np.ndarray):
         return {name: values}
     if not len(values):

@@ -1,4 +1,4 @@
-"""The index of distinct values: keys in order, and the rows that hold each; see `answers`."""
+"""The inverted scalar index: sorted distinct keys and the rows of each. `lookups` evaluates predicates on it."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ KEYS: Final = "keys"
 
 
 def keyed_file(index_type: str, indexed: Indexed, *, has_bitmaps: bool = False) -> Sequence[memoryview]:
-    """The file of an index of these values."""
+    """Build an inverted index file over these values."""
     found = distinct(indexed.values)
     arrays = keyed_arrays(indexed, found, BITMAP_KEYS_MAX if has_bitmaps else -1)
     return written(arrays, trailer_of(index_type, indexed), indexed)
 
 
 def keyed_arrays(indexed: Indexed, found: Distinct, bitmap_keys_max: int = -1) -> dict[str, npt.NDArray[Any]]:
-    """The sections: keys, and their rows."""
+    """Return the file sections for the keys and their rows."""
     return {**value_arrays(KEYS, found.keys), **holder_arrays(indexed, found, bitmap_keys_max)}
 
 
 class KeyedIndex(MappedIndex):
-    """A mapped file of `keyed_file`; implements `contract.ScalarIndex`."""
+    """A memory-mapped file from `keyed_file`. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
@@ -53,14 +53,13 @@ class KeyedIndex(MappedIndex):
         self._holders = holders_of(self.file)
 
     def answers(self) -> KeyAnswers:
-        """What answers. Made for each leaf: what it knows the index by would hold the two, and the file, together."""
+        """Return the predicate evaluator. Caching it would create a reference cycle that keeps the file mapped."""
         of_json = self.trailer.path is not None
         return KeyAnswers(
             self.index_type, self.row_count, self.file.value_type, of_json, self._keys, self._holders, self.known
         )
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """See `contract.ScalarIndex`."""
         match leaf:
             case IsNull():
                 return self.flags(self.null_rows)
@@ -78,7 +77,7 @@ class KeyedIndex(MappedIndex):
         return operand.kind is OperandKind.JSON and operand.path == self.trailer.path
 
     def _compares(self, operand: Operand) -> bool:
-        """Whether the keys are the operand's values as they are compared."""
+        """Return whether the keys are the operand's values, with the same treatment of numeric strings."""
         return self._is_about(operand) and operand.numeric_texts == self.trailer.numeric_texts
 
     def _solid_rows(self) -> Mask:

@@ -1,11 +1,12 @@
-"""The index of whole JSON documents: the values at every path beneath one, by their types.
+"""The JSON document index: the values at every path below a prefix, by type.
 
-Documents are laid flat: the members of all objects at a path make one list of keys and one of values, which are told
-apart by key, and so on down. A list is of its elements, as `json_contains` asks; what objects in lists hold is not
-indexed, nor what stands at a place of a list. The values of all paths stand in one section for each type (see
-`SECTIONS`), path after path, ascending within each, and a path knows its part of it. At a path that no document has
-nothing compares equal, less or greater, so that the index answers there too, unless documents had more than
-`PATHS_MAX` paths and it does not know all.
+Documents are flattened level by level: the members of all objects at a path form one list of keys and one of values,
+which is then split by key. An array is indexed by its elements, as `json_contains` needs; objects inside arrays and
+array positions are not indexed. Each value type has one section (see `SECTIONS`) that holds the values of all paths,
+path after path and sorted within each, and each path records its range.
+
+At a path that no document has, every comparison is false. So the index can answer for such paths too, unless the
+documents had more than `PATHS_MAX` paths and it does not cover them all.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ from elanus.model.columns import Column, Mask, Rows, Values
 from elanus.model.types import DataType
 
 PATHS_MAX: Final = 1024
-"""Paths that an index knows. Documents with more keep maps in them, whose keys few documents share."""
+"""The maximum number of indexed paths. Documents with more use objects as maps, whose keys few documents share."""
 
 
 Spans: TypeAlias = tuple[tuple[int, int], ...]
@@ -55,7 +56,7 @@ Spans: TypeAlias = tuple[tuple[int, int], ...]
 
 
 class _Section(NamedTuple):
-    """Values of one type: those that stand at a path, or in a list there."""
+    """A section for values of one type, found either directly at a path or in an array there."""
 
     name: str
     value_type: DataType
@@ -68,7 +69,7 @@ SECTIONS: Final = tuple(
     for label, value_type in (("bool", DataType.BOOL), ("double", DataType.DOUBLE), ("text", DataType.VARCHAR))
 )
 OTHERS: Final = "others"
-"""The last span of a path, of the rows themselves: where something else stands that EXISTS holds of, as an object."""
+"""The section of a path's last span: the rows where EXISTS is true of some other value, such as an object."""
 _NO_ROWS: Final[Rows] = np.zeros(0, np.int64)
 _EMPTY: Final[dict[DataType, Values]] = {
     DataType.BOOL: np.zeros(0, np.uint8),
@@ -78,21 +79,21 @@ _EMPTY: Final[dict[DataType, Values]] = {
 
 
 class _Values(NamedTuple):
-    """Some values of a section, value i of row owners[i], ascending."""
+    """Values of one section: value i belongs to row owners[i], in ascending row order."""
 
     values: Values
     owners: Rows
 
 
 class _Laid:
-    """What stands at one path: values by section, and the rows of whatever else EXISTS holds of."""
+    """Collects one path's values by section, and the rows where EXISTS is true of some other value."""
 
     def __init__(self) -> None:
         self.parts: list[list[_Values]] = [[] for _ in SECTIONS]
         self.others: list[Rows] = []
 
     def add(self, rows: Rows, found: json_shredding.Shred, values: list[Any]) -> None:
-        """The values at this path in some documents, as they are and as columns."""
+        """Add this path's values from some documents, given both shredded (`found`) and as Python objects."""
         lists = found.kinds == json_shredding.LIST
         self.others.append(rows[found.solid & ~self._add(rows, found, is_list=False)])
         if lists.any():
@@ -101,7 +102,7 @@ class _Laid:
             self._add(owners, json_shredding.classified(list(chain.from_iterable(owned))), is_list=True)
 
     def _add(self, owners: Rows, found: json_shredding.Shred, *, is_list: bool) -> Mask:
-        """Which of them are values of a section; no NaN is, to which nothing compares equal, less or greater."""
+        """Add the values that fit a section and return their mask. NaN is skipped, as it fails every comparison."""
         added = np.zeros(len(found), np.bool_)
         for parts, section in zip(self.parts, SECTIONS, strict=True):
             if section.is_list is is_list:
@@ -115,7 +116,7 @@ class _Laid:
 
 
 class _Members(NamedTuple):
-    """The values at a path: the rows that have one, ascending, and the values."""
+    """The values at a path, with the ascending rows that have one."""
 
     path: Path
     rows: Rows
@@ -123,8 +124,10 @@ class _Members(NamedTuple):
 
 
 def _laid_flat(column: Column, prefix: Path) -> tuple[dict[Path, _Laid], bool]:
-    """What stands at the paths beneath `prefix`, and whether these are all. Of each block of rows the paths that most
-    documents have come first."""
+    """Flatten the paths below `prefix`, and also return whether all of them were covered.
+
+    Within each block of rows, the most frequent paths are taken first.
+    """
     laid: defaultdict[Path, _Laid] = defaultdict(_Laid)
     knows_all = True
     for start in range(0, len(column), json_shredding.BLOCK_ROWS):
@@ -145,7 +148,7 @@ def _laid_flat(column: Column, prefix: Path) -> tuple[dict[Path, _Laid], bool]:
 
 
 def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
-    """What the objects there hold, by key."""
+    """Yield the members of the objects at a path, grouped by key."""
     objects: list[dict[str, Any]] = list(compress(at.values, is_object.tobytes()))
     if not objects:
         return
@@ -163,7 +166,7 @@ def _members(at: _Members, is_object: Mask) -> Iterator[_Members]:
 
 
 def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[memoryview]:
-    """The file of an index of all that stands beneath a path of a JSON column."""
+    """Build the index file for everything below a path of a JSON column."""
     laid, knows_all = _laid_flat(column, prefix)
     arrays: dict[str, npt.NDArray[Any]] = {}
     bounds = []
@@ -184,7 +187,7 @@ def document_file(index_type: str, column: Column, prefix: Path) -> Sequence[mem
 
 
 class _Keyed(NamedTuple):
-    """The distinct values at a path, ascending, how many rows hold each, and these rows."""
+    """The sorted distinct values at a path, the row count of each, and those rows."""
 
     keys: Values
     counts: Rows
@@ -200,7 +203,7 @@ def _keyed(parts: Sequence[_Values], value_type: DataType) -> _Keyed:
 
 
 def _section_arrays(section: _Section, keyed: Sequence[_Keyed]) -> dict[str, npt.NDArray[Any]]:
-    """The values of a type at all paths, where the rows of each begin, and the rows."""
+    """Return one section's arrays: the values of all paths, their posting offsets, and the postings."""
     keys = _joined([_EMPTY[section.value_type], *(one.keys for one in keyed)])
     starts = np.cumsum(np.concatenate([np.zeros(1, np.int64), *(one.counts for one in keyed)]))
     rows = np.concatenate([_NO_ROWS, *(one.rows for one in keyed)]).astype(np.uint32)
@@ -212,7 +215,7 @@ def _joined(parts: Sequence[Values]) -> Values:
 
 
 class DocumentIndex(MappedIndex):
-    """A mapped file of `document_file`; implements `contract.ScalarIndex`."""
+    """A memory-mapped file from `document_file`. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
@@ -225,7 +228,6 @@ class DocumentIndex(MappedIndex):
         self._others = self.file.array(OTHERS)
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """See `contract.ScalarIndex`."""
         match leaf:
             case IsNull():
                 return self.flags(self.null_rows)
@@ -241,7 +243,7 @@ class DocumentIndex(MappedIndex):
         return next((one for one in asked if one is not None), None)
 
     def _spans_at(self, operand: Operand) -> Spans | None:
-        """Where the operand's values stand; None where the index does not know."""
+        """Return the spans of the operand's path, or None if the index does not cover it."""
         if operand.kind is not OperandKind.JSON or operand.path[: len(self._prefix)] != self._prefix:
             return None
         beneath = operand.path[len(self._prefix) :]
@@ -250,7 +252,7 @@ class DocumentIndex(MappedIndex):
         return self._spans.get(operand.path, self._nowhere if self.trailer.knows_all else None)
 
     def _answers(self, operand: Operand, *, is_list: bool) -> Iterator[KeyAnswers]:
-        """By the values of each type. Strings that count as numbers are no number here."""
+        """Yield an evaluator per value type. Numbers are skipped if numeric strings must count as numbers."""
         spans = self._spans_at(operand)
         for number, section in enumerate(SECTIONS if spans is not None else ()):
             casts = operand.numeric_texts and section.value_type is DataType.DOUBLE and not is_list
@@ -264,7 +266,7 @@ class DocumentIndex(MappedIndex):
                 yield KeyAnswers(self.index_type, self.row_count, section.value_type, True, keys, holders, self.known)
 
     def _existing(self, spans: Spans) -> Lookup:
-        """The rows that have a value there, which is not empty."""
+        """Look up the rows that have a non-empty value at the path."""
         parts = [self._others[slice(*spans[-1])]]
         for number, section in enumerate(SECTIONS):
             if not section.is_list:

@@ -1,9 +1,9 @@
-"""What leaves of a filter make of distinct values in order and the rows that hold each.
+"""Evaluates filter predicates against sorted distinct keys and their postings.
 
-A comparison is a span of keys, membership some of them, LIKE a span (a prefix), or the texts that pass among those that
-can (`grams`) or among all distinct ones. Answers are exact: whatever a JSON path leads to that is not of the keys' type
-is FALSE for a constant of that type. What cannot be told from the keys (whole numbers that doubles cannot hold,
-constants of another type) is not answered.
+A comparison selects a range of keys and IN selects individual keys. LIKE selects a range for a prefix; otherwise it
+tests the n-gram candidates (`ngram`) or all distinct strings. Results are exact: a JSON value that is not of the keys'
+type is FALSE against a constant of that type. Predicates that the keys cannot decide, such as integers that a double
+cannot represent or constants of another type, get no lookup.
 """
 
 from __future__ import annotations
@@ -27,17 +27,20 @@ from elanus.model.columns import Mask, Values
 from elanus.model.types import DataType
 
 _TEXT_COST: Final = 24.0
-"""Of a distinct text that a pattern is matched with."""
+"""Cost of matching a pattern against one distinct string."""
 _MEMBER_COST: Final = 400.0
-"""Of finding a constant among the keys."""
+"""Cost of finding one constant among the keys."""
 _MEMBERS_FOUND_MAX: Final = 256
-"""So many are looked for while the price is asked; of more it is estimated."""
+"""IN lists up to this size are looked up while estimating the cost; for larger ones the cost is approximated."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyAnswers:
-    """`keys` are distinct values of `value_type`, ascending. `of_json`: they stand beside values of other types.
-    `known`: the rows on which a predicate is not UNKNOWN."""
+    """Evaluates predicates on `keys`, the sorted distinct values of `value_type`.
+
+    With `of_json`, rows may also have values of other types. `known` returns the rows on which a predicate is not
+    UNKNOWN.
+    """
 
     index_type: str
     row_count: int
@@ -47,9 +50,9 @@ class KeyAnswers:
     holders: Holders
     known: Callable[[], Mask | None]
 
-    # --- one value a row --------------------------------------------------------------------------------------------
+    # --- one value per row ------------------------------------------------------------------------------------------
     def of_values(self, leaf: Compare | Between | InSet | Like) -> Lookup | None:
-        """Of a leaf over the one value that a row has."""
+        """Look up a predicate on a single-valued field."""
         if isinstance(leaf, Like):
             return self._like(leaf.pattern)
         if isinstance(leaf, InSet) and _is_large(leaf.values):
@@ -58,21 +61,21 @@ class KeyAnswers:
         return None if places is None else self.answer(places)
 
     def answer(self, places: Places) -> Lookup:
-        """The rows that hold one of these keys."""
+        """Look up the rows that have one of these keys."""
         holders = self.holders
         return Lookup(
             self.index_type, holders.cost(places), holders.count(places), lambda: holders.mask(places), self.known
         )
 
     def _of_many(self, wanted: NumberSet | StringSet) -> Lookup:
-        """The rows that hold one of many constants, which are not looked for before."""
+        """Look up a large IN list, deferring the key search until the mask is needed."""
         members_max = min(len(wanted.values), len(self.keys))
         rows = min(self.row_count, members_max * -(-self.row_count // max(1, len(self.keys))))
         cost = _MEMBER_COST * len(wanted.values) + MASK_COST * self.row_count + SCATTER_COST * rows
         return Lookup(self.index_type, cost, rows, lambda: self.holders.mask(members(self.keys, wanted)), self.known)
 
     def _places(self, leaf: Compare | Between | InSet) -> Places | None:
-        """The keys on which the leaf is TRUE; None where they do not tell."""
+        """Return the keys for which the predicate is TRUE, or None if the keys cannot decide it."""
         match leaf:
             case Compare(_, symbol, value):
                 return in_relation(self.keys, symbol, _key(value)) if self._fits(value) else None
@@ -84,7 +87,7 @@ class KeyAnswers:
         return within(lower, in_relation(self.keys, "<=" if leaf.upper_inclusive else "<", leaf.upper))
 
     def _fits(self, value: Any) -> bool:
-        """Whether a constant is of the keys' type, and compares with them as it does with what was stored."""
+        """Return whether a constant has the keys' type and compares with them as with the stored values."""
         kind = self.value_type
         if isinstance(value, list) or value != value:
             return False
@@ -105,7 +108,7 @@ class KeyAnswers:
         values = wanted.values
         return values.dtype.kind == "f" or bool(((values < EXACT_MAX) & (values > -EXACT_MAX)).all())
 
-    # --- texts ------------------------------------------------------------------------------------------------------
+    # --- strings ----------------------------------------------------------------------------------------------------
     def _like(self, pattern: LikePattern) -> Lookup | None:
         if not self.value_type.is_string:
             return None
@@ -119,7 +122,7 @@ class KeyAnswers:
         return self.matching(pattern)
 
     def matching(self, pattern: LikePattern) -> Lookup:
-        """The rows whose text passes: every distinct text is looked at."""
+        """Look up the rows that match a pattern by testing every distinct string."""
         count = self.row_count
         return Lookup(
             self.index_type,
@@ -129,9 +132,9 @@ class KeyAnswers:
             self.known,
         )
 
-    # --- lists ------------------------------------------------------------------------------------------------------
+    # --- arrays -----------------------------------------------------------------------------------------------------
     def of_lists(self, leaf: Contains) -> Lookup | None:
-        """Of a leaf over the values of a list."""
+        """Look up a containment predicate on array elements."""
         if not all(self._fits(value) for value in leaf.values):
             return None
         spans = [in_relation(self.keys, "==", _key(value)) for value in leaf.values]
@@ -152,5 +155,5 @@ def _is_large(wanted: ValueSet) -> TypeGuard[NumberSet | StringSet]:
 
 
 def _key(value: Any) -> Any:
-    """A constant as keys are kept: truth values as numbers."""
+    """Convert a constant to the keys' representation, in which booleans are integers."""
     return int(value) if isinstance(value, bool) else value

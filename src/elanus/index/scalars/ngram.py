@@ -1,9 +1,9 @@
-"""Grams: the parts of a fixed number of bytes of all distinct texts, and which texts hold each.
+"""The n-gram index: the fixed-length byte substrings of all distinct strings, and the strings that contain each.
 
-A text that holds a pattern holds all the grams of it, so that the texts to be looked at are those in all the lists of
-the pattern's grams (Zobel and Moffat, 1995); the shortest lists are enough. Kept are grams of two lengths, the
-definition's `min_gram` and `max_gram` (in bytes, at most 8, so that a gram is a number): a pattern is looked up by the
-longer ones it can have. Milvus's grams are of characters; texts that pass are the same.
+A string that contains a pattern contains all of the pattern's grams, so the candidates are the intersection of their
+posting lists (Zobel and Moffat, 1995); the shortest few lists are enough. Grams of two lengths are stored, the
+definition's `min_gram` and `max_gram`, in bytes and capped at 8 so that a gram fits in an integer. A pattern is looked
+up with the longest length that fits it. Milvus counts grams in characters, but the matching strings are the same.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from elanus.model.columns import Rows
 
 GRAM_BYTES_MAX: Final = 8
 PASS_WINDOWS_MAX: Final = 1 << 25
-"""Grams that are sorted at once, about 40 bytes of memory each."""
+"""Grams sorted per pass; each takes about 40 bytes of memory."""
 SAMPLE_WINDOWS: Final = 1 << 16
 NUMBERS_END: Final = (1 << 64) - 1
-"""Above all grams: no text in UTF-8 holds eight bytes 0xFF."""
+"""Greater than any gram, since UTF-8 never contains the byte 0xFF."""
 LISTS_MAX: Final = 4
-"""Lists that are intersected; more of them rule out few texts that these leave."""
+"""Posting lists to intersect; more would rule out few additional candidates."""
 _FIXED_COST: Final = 50_000.0
-"""Of a look-up, in numeric comparisons."""
+"""Fixed cost of a lookup, in numeric comparisons."""
 _TEXT_COST: Final = 40.0
-"""Of a text that is fetched and looked at."""
+"""Cost of fetching and testing one candidate string."""
 
 
 def gram_file(index_type: str, indexed: Indexed, lengths: Sequence[int]) -> Sequence[memoryview]:
-    """The file of an index of these texts, with grams of these lengths in bytes."""
+    """Build an n-gram index file over these strings, with gram `lengths` in bytes."""
     found = distinct(indexed.values)
     arrays = keyed_arrays(indexed, found)
     used = tuple(sorted({min(length, GRAM_BYTES_MAX) for length in lengths}))
@@ -57,17 +57,18 @@ def gram_file(index_type: str, indexed: Indexed, lengths: Sequence[int]) -> Sequ
 
 
 def _gram_arrays(data: npt.NDArray[np.uint8], offsets: Rows, length: int) -> dict[str, npt.NDArray[Any]]:
-    """The sections of the grams of one length."""
+    """Return the file sections for the grams of one length."""
     found = gram_lists(data, offsets, length)
     lists, texts = found.narrowed()
     return {f"grams_{length}": found.labels, f"gram_starts_{length}": lists, f"gram_texts_{length}": texts}
 
 
 def gram_lists(data: npt.NDArray[np.uint8], offsets: Rows, length: int, windows_max: int = PASS_WINDOWS_MAX) -> Groups:
-    """The grams of texts data[offsets[i]:offsets[i + 1]], as numbers, and the texts that hold each.
+    """Return the grams, as integers, of the strings data[offsets[i]:offsets[i + 1]], and the strings of each.
 
-    Many are found in several passes over the texts, each for a range of numbers, so that `windows_max` of them are in
-    memory at once."""
+    Large inputs take several passes, each over one range of gram values, so that about `windows_max` grams are in
+    memory at once.
+    """
     counts = np.maximum(np.diff(offsets) - length + 1, 0)
     ends = np.cumsum(counts)
     total = int(ends[-1]) if len(ends) else 0
@@ -92,11 +93,11 @@ def _grams_of(
     block: tuple[int, int],
     span: tuple[int, int] = (0, NUMBERS_END),
 ) -> Groups:
-    """The grams of some texts, from and to, those in a span of numbers."""
+    """Return the grams of the strings in the range `block` whose values lie in `span`."""
     first, last = block
     counts = np.maximum(np.diff(offsets[first : last + 1]) - length + 1, 0)
     texts = repeated(np.arange(first, last), counts)
-    # A text's grams begin at its first byte and at those that follow.
+    # A string has one gram at each byte offset.
     starts = np.arange(len(texts)) + repeated(offsets[first:last] - np.cumsum(counts) + counts, counts)
     numbers = _numbers(data, starts, length)
     if span != (0, NUMBERS_END):
@@ -106,7 +107,7 @@ def _grams_of(
 
 
 def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDArray[np.uint64]:
-    """The bytes data[start:start + length] as numbers."""
+    """Return each data[start:start + length] as a big-endian integer."""
     numbers = np.zeros(len(starts), np.uint64)
     for place in range(length):
         numbers = (numbers << np.uint64(8)) | data[starts + place].astype(np.uint64)
@@ -115,12 +116,12 @@ def _numbers(data: npt.NDArray[np.uint8], starts: Rows, length: int) -> npt.NDAr
 
 @dataclass(frozen=True, slots=True)
 class GramAnswers(KeyAnswers):
-    """`file` holds the grams."""
+    """A predicate evaluator that also uses the n-grams in `file`."""
 
     file: MappedFile
 
     def matching(self, pattern: LikePattern) -> Lookup:
-        """The rows whose text passes: looked at are the texts that hold the pattern's grams, where it has some."""
+        """Look up the rows that match a pattern, testing only the strings that contain its grams, if it has any."""
         text = pattern.text.encode()
         length = max((one for one in self.file.trailer.gram_lengths if one <= len(text)), default=0)
         if not length or pattern.shape not in (LikeShape.INFIX, LikeShape.SUFFIX):
@@ -138,10 +139,10 @@ class GramAnswers(KeyAnswers):
 
 
 class GramIndex(KeyedIndex):
-    """A mapped file of `gram_file`."""
+    """A memory-mapped file from `gram_file`."""
 
     def answers(self) -> KeyAnswers:
-        """By the grams too."""
+        """Return an evaluator that also uses the n-grams."""
         keys = super().answers()
         return GramAnswers(
             keys.index_type,
@@ -156,7 +157,7 @@ class GramIndex(KeyedIndex):
 
 
 class GramLists:
-    """The lists of the grams of one pattern."""
+    """The posting lists of one pattern's grams."""
 
     def __init__(self, file: MappedFile, length: int, text: bytes) -> None:
         grams = file.array(f"grams_{length}")
@@ -174,11 +175,11 @@ class GramLists:
 
     @property
     def count_max(self) -> int:
-        """No more texts hold all grams."""
+        """An upper bound on the number of strings that contain all the grams."""
         start, stop = self._spans[0]
         return stop - start
 
     def texts(self) -> Rows:
-        """Texts that hold the grams of the shortest lists, ascending."""
+        """Return the intersection of the shortest lists, in ascending order."""
         lists = [self._texts[start:stop].astype(np.int64) for start, stop in self._spans]
         return reduce(lambda left, right: np.intersect1d(left, right, assume_unique=True), lists)

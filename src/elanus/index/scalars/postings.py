@@ -1,7 +1,7 @@
-"""Which rows hold each key: lists of rows, or one bit for every row where keys are few.
+"""The rows of each key: posting lists, or bitmaps if there are few keys.
 
-Both make the mask of any keys' rows. Where most rows hold one of them the mask is made of the others, which is only
-possible where every row holds exactly one key.
+Both produce the row mask for any set of keys. If most rows match, the mask is built from the complement, which is
+possible only if every row has exactly one key.
 """
 
 from __future__ import annotations
@@ -21,51 +21,51 @@ from elanus.index.scalars.file import MappedFile
 from elanus.model.columns import Mask, Rows
 
 BITMAP_KEYS_MAX: Final = 64
-"""More distinct values get lists of rows: bitmaps of so many take twice the room, and few rows are soon listed."""
+"""Above this cardinality posting lists are used: bitmaps would be twice as large, and short lists are fast."""
 SCATTER_COST: Final = 8.0
-"""Of setting one row, in numeric comparisons (of half a nanosecond each)."""
+"""Cost of setting one row of a mask, in numeric comparisons (0.5 ns each)."""
 _BITS_COST: Final = 1 / 64
-"""Of a row of one bitmap."""
+"""Cost per row of one bitmap."""
 
 
 class Holders(Protocol):
-    """The rows of each key."""
+    """A mapping from keys to their rows."""
 
     def count(self, places: Places) -> int:
-        """How many rows hold these keys; of lists, each row as often as it does."""
+        """Count the rows with these keys. For arrays, a row counts once per matching key."""
         ...
 
     def cost(self, places: Places) -> float:
-        """Of `mask`, in numeric comparisons."""
+        """Estimate the cost of `mask`, in numeric comparisons."""
         ...
 
     def mask(self, places: Places) -> Mask:
-        """The rows that hold one of these keys."""
+        """Return the mask of rows that have one of these keys."""
         ...
 
 
 class Groups(NamedTuple):
-    """`labels` ascending, each once; rows[starts[i]:starts[i + 1]] are those of labels[i], ascending, each once."""
+    """Rows grouped by sorted distinct `labels`: labels[i] has the sorted distinct rows[starts[i]:starts[i + 1]]."""
 
     labels: npt.NDArray[Any]
     starts: Rows
     rows: Rows
 
     def narrowed(self) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-        """Starts and rows in as few bytes as hold them."""
+        """Return the starts and rows as uint32 where they fit."""
         few = len(self.rows) <= np.iinfo(np.uint32).max
         return self.starts.astype(np.uint32 if few else np.int64), self.rows.astype(np.uint32)
 
 
 def joined(parts: Sequence[Groups]) -> Groups:
-    """Groups of ascending labels, one after the other."""
+    """Concatenate groups whose labels are in ascending order."""
     counts = np.concatenate([np.diff(part.starts) for part in parts])
     starts = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     return Groups(np.concatenate([one.labels for one in parts]), starts, np.concatenate([one.rows for one in parts]))
 
 
 def grouped(labels: npt.NDArray[Any], owners: Rows) -> Groups:
-    """Rows by their labels, integers of at least zero; `owners` ascend where labels are equal."""
+    """Group rows by non-negative integer labels. `owners` must be ascending within each label."""
     order = stable_order(labels)
     labels, rows = labels[order], owners[order]
     other = np.ones(len(rows), np.bool_)
@@ -78,10 +78,10 @@ def grouped(labels: npt.NDArray[Any], owners: Rows) -> Groups:
 
 
 class Postings:
-    """Lists of rows, one after the other in the order of the keys."""
+    """Posting lists, concatenated in key order."""
 
     def __init__(self, starts: npt.NDArray[Any], rows: npt.NDArray[Any], row_count: int, is_partition: bool) -> None:
-        """`is_partition`: every row holds exactly one key."""
+        """`is_partition` means that every row has exactly one key."""
         self._starts = starts
         self._rows = rows
         self._row_count = row_count
@@ -89,13 +89,13 @@ class Postings:
 
     @staticmethod
     def arrays(indexed: Indexed, found: Distinct) -> dict[str, npt.NDArray[Any]]:
-        """The sections of a file."""
+        """Build the file sections."""
         starts, rows = grouped(found.places, indexed.owners).narrowed()
         return {"starts": starts, "rows": rows}
 
     @classmethod
     def of(cls, file: MappedFile) -> Postings:
-        """As they are in a file."""
+        """Open the posting lists of a file."""
         rows, count = file.array("rows"), file.trailer.row_count
         return cls(file.array("starts"), rows, count, not file.trailer.is_list and len(rows) == count)
 
@@ -121,7 +121,7 @@ class Postings:
         return mask
 
     def rows(self, places: Places) -> npt.NDArray[Any]:
-        """The rows that hold these keys, key after key."""
+        """Return the rows of these keys, in key order."""
         if isinstance(places, range):
             return self._rows[self._starts[places.start] : self._starts[places.stop]]
         if len(places) == 1:
@@ -137,7 +137,7 @@ class Postings:
 
 
 class Bitmaps:
-    """One bit for every row and key: bits is uint8 (keys, ceil(rows / 8)), counts (keys,)."""
+    """One row bitmap per key: `bits` is uint8 (keys, ceil(rows / 8)) and `counts` has shape (keys,)."""
 
     def __init__(self, bits: npt.NDArray[Any], counts: npt.NDArray[Any], row_count: int) -> None:
         self._bits = bits
@@ -146,10 +146,10 @@ class Bitmaps:
 
     @staticmethod
     def arrays(indexed: Indexed, found: Distinct) -> dict[str, npt.NDArray[Any]]:
-        """The sections of a file."""
+        """Build the file sections."""
         _, starts, rows = grouped(found.places, indexed.owners)
         bits = np.zeros((len(found.keys), -(-indexed.row_count // 8)), np.uint8)
-        for place in range(len(found.keys)):  # few, by `BITMAP_KEYS_MAX`
+        for place in range(len(found.keys)):  # at most `BITMAP_KEYS_MAX`
             mask = np.zeros(indexed.row_count, np.bool_)
             mask[rows[starts[place] : starts[place + 1]]] = True
             bits[place] = packed(mask)
@@ -157,7 +157,7 @@ class Bitmaps:
 
     @classmethod
     def of(cls, file: MappedFile) -> Bitmaps:
-        """As they are in a file."""
+        """Open the bitmaps of a file."""
         return cls(file.array("bits"), file.array("counts"), file.trailer.row_count)
 
     def count(self, places: Places) -> int:
@@ -176,11 +176,11 @@ def _chosen(places: Places) -> slice | Rows:
 
 
 def holder_arrays(indexed: Indexed, found: Distinct, bitmap_keys_max: int) -> Mapping[str, npt.NDArray[Any]]:
-    """Bitmaps where there are few keys, else lists."""
+    """Build the sections for bitmaps if there are few keys, otherwise for posting lists."""
     kind = Bitmaps if len(found.keys) <= bitmap_keys_max else Postings
     return kind.arrays(indexed, found)
 
 
 def holders_of(file: MappedFile) -> Holders:
-    """Whichever of them a file holds."""
+    """Open whichever of the two the file contains."""
     return Bitmaps.of(file) if file.has("bits") else Postings.of(file)

@@ -1,9 +1,9 @@
-"""The index of shapes: a packed R-tree of their bounding boxes in Sort-Tile-Recursive order (Leutenegger, Lopez and
-Edgington, 1997), one array of boxes a level.
+"""The geometry index: a packed R-tree of bounding boxes, with one array of boxes per level.
 
-Node i of a level holds boxes i * NODE_BOXES to (i + 1) * NODE_BOXES of the level below. A search descends level by
-level, all nodes of one at a time. What it finds are candidates: the predicate itself is left to GEOS. Shapes without a
-box (empty ones) pass no predicate that asks here and are left out.
+Boxes are in Sort-Tile-Recursive order (Leutenegger, Lopez and Edgington, 1997). Node i of a level covers boxes i *
+NODE_BOXES to (i + 1) * NODE_BOXES of the level below. A search descends one whole level at a time. It only finds
+candidates; GEOS evaluates the predicate itself. Empty geometries have no box and match no predicate that uses the
+index, so they are omitted.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from elanus.model.columns import Mask, Rows
 Boxes = npt.NDArray[np.float64]
 NODE_BOXES: Final = 16
 COARSE_NODES: Final = 256
-"""Nodes of the level by which it is estimated how many boxes meet."""
+"""The minimum size of the level used to estimate how many boxes intersect."""
 _CANDIDATE_COST: Final = 40.0
-"""Of a shape that is read and compared, in numeric comparisons."""
+"""Cost of reading and testing one geometry, in numeric comparisons."""
 
 
 def box_file(index_type: str, indexed: Indexed) -> Sequence[memoryview]:
-    """The file of an index of these shapes, given as they are stored."""
+    """Build an R-tree file over geometries in their stored form."""
     boxes = Shapes.of(indexed.values).boxes
     there = np.flatnonzero(~np.isnan(boxes).any(axis=1))
     order = there[tiled_order(boxes[there])]
@@ -47,7 +47,7 @@ def box_file(index_type: str, indexed: Indexed) -> Sequence[memoryview]:
 
 
 def tiled_order(boxes: Boxes) -> Rows:
-    """Boxes by slices from left to right, from bottom to top within each, so that a node's boxes lie close together."""
+    """Return the Sort-Tile-Recursive order: vertical slices from left to right, each from bottom to top."""
     centres = (boxes[:, :2] + boxes[:, 2:]) / 2
     slice_count = max(1, math.isqrt(-(-len(boxes) // NODE_BOXES)))
     by_x = np.argsort(centres[:, 0], kind="stable")
@@ -63,7 +63,7 @@ def _parents(boxes: Boxes) -> Boxes:
 
 
 class BoxIndex(MappedIndex):
-    """A mapped file of `box_file`; implements `contract.ScalarIndex`."""
+    """A memory-mapped file from `box_file`. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
@@ -76,7 +76,6 @@ class BoxIndex(MappedIndex):
             self._bounds = (*top[:, :2].min(axis=0).tolist(), *top[:, 2:].max(axis=0).tolist())
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """See `contract.ScalarIndex`."""
         if isinstance(leaf, IsNull):
             return self.flags(self.null_rows)
         if not isinstance(leaf, Spatial) or self._bounds is None:
@@ -89,13 +88,13 @@ class BoxIndex(MappedIndex):
         return Lookup(self.index_type, cost, estimate, lambda: self._meeting(box), self.known, is_exact=False)
 
     def _estimate(self, box: Box) -> int:
-        """About how many boxes meet this one."""
+        """Estimate how many boxes intersect `box`."""
         level = next((one for one in self._levels if len(one) >= COARSE_NODES), self._levels[-1])
         met = int(np.count_nonzero(_meets(level, box)))
         return min(len(self._rows), met * -(-len(self._rows) // len(level)))
 
     def _meeting(self, box: Box) -> Mask:
-        """The rows whose box meets this one."""
+        """Return the rows whose bounding box intersects `box`."""
         places = np.arange(len(self._levels[0]))
         for number, level in enumerate(self._levels):
             if number:

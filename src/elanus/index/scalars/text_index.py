@@ -1,8 +1,8 @@
-"""The index of words: the terms of all texts of a field, and where each stands.
+"""The full-text match index: all terms of a field, with their rows and positions.
 
-A field with `enable_match` has it without being asked. Its definition is made of the schema: the id changes with the
-analyzer's version, so that files whose terms the present analyzer would not make are dropped and built again; until
-then the texts are analysed where they are searched.
+A field with `enable_match` gets it automatically. Its definition is derived from the schema, and its id changes with
+the analyzer's version. So files whose terms the current analyzer would not produce are dropped and rebuilt; until then
+the text is analyzed at query time.
 """
 
 from __future__ import annotations
@@ -30,17 +30,19 @@ from elanus.text.positions import Occurrences
 from elanus.text.token_cache import piece_rows
 
 WORDS: Final = "WORDS"
-"""The type's name."""
+"""The index type's name."""
 TERMS: Final = "terms"
 FIRST_ID: Final = 1 << 62
-"""Ids of these definitions begin here, far above those that are handed out."""
+"""The first id of these implicit definitions, far above the allocated ids."""
 SPANS_KEPT_MAX: Final = 1 << 12
-"""Terms of which an index remembers where they stand: the words of filters come again."""
+"""The size of each index's cache of term locations, since filters tend to repeat their terms."""
 
 
 def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
-    """The definitions that follow from a schema. A field has none where a library for its analyzer is missing here: its
-    texts are analysed where they are searched."""
+    """Return the implicit text index definitions of a schema.
+
+    A field gets none if its analyzer needs a library that is missing here; its text is analyzed at query time.
+    """
     found = []
     for field in schema.fields:
         if is_matched(field):
@@ -52,7 +54,7 @@ def word_indexes(schema: CollectionSchema) -> tuple[IndexDefinition, ...]:
 
 
 def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[memoryview]:
-    """The file of the words of these texts; those of NULLs are none."""
+    """Build the text index file for a column. NULLs have no terms."""
     analyzer = field_analyzer(field)
     count, step = len(column), piece_rows(column)
     pieces = (column.slice(first, first + step).values for first in range(0, max(1, count), step))
@@ -64,7 +66,7 @@ def words_file(index_type: str, field: FieldSchema, column: Column) -> Sequence[
 
 
 class WordIndex(MappedIndex):
-    """A mapped file of `words_file`; implements `contract.ScalarIndex`."""
+    """A memory-mapped file from `words_file`. Implements `contract.ScalarIndex`."""
 
     def __init__(self, data: memoryview) -> None:
         super().__init__(data)
@@ -75,7 +77,7 @@ class WordIndex(MappedIndex):
         self._spans: dict[str, slice] = {}
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """See `contract.ScalarIndex`. Another version of the analyzer might have made other terms."""
+        """Look up a text match, unless the index was built by another analyzer version, whose terms may differ."""
         if not isinstance(leaf, MatchText) or leaf.analyzer.version != self.trailer.analyzer:
             return None
         test, occurrences = leaf.test, self._occurrences
@@ -86,7 +88,7 @@ class WordIndex(MappedIndex):
         return Lookup(self.index_type, cost, rows, lambda: test.passing(occurrences, spans), self.known)
 
     def _spans_of(self, terms: Sequence[str]) -> list[slice]:
-        """See `Occurrences.spans`. Threads may ask at once: at worst a term is looked for twice."""
+        """Return cached `Occurrences.spans`. Thread-safe: at worst a term is looked up twice."""
         known = self._spans
         unknown = [term for term in terms if term not in known]
         if unknown:

@@ -1,5 +1,7 @@
-"""Scores of queries with the vectors of a column of any storage type: faiss's kernels over the stored floats in place,
-or over blocks that were widened."""
+"""Scores queries against a column of any storage type with faiss's kernels.
+
+A float32 column is read in place; narrower types are converted block by block.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +13,13 @@ from elanus.index.vectors import BLOCK_FLOATS, Vectors
 
 
 def scan_column(query: Floats, vectors: Vectors, squared_distance: bool) -> Floats:
-    """As `kernels.scan`: one query (dim,) against all rows, (n,)."""
+    """Score one query (dim,) against all rows, like `faiss_kernels.scan`. Returns shape (n,)."""
     parts = [scan(query, block, squared_distance) for block in vectors.blocks()]
     return parts[0] if len(parts) == 1 else np.concatenate([np.empty(0, np.float32), *parts])
 
 
 def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
-    """As `kernels.scan_rows`: pair scores of one query with the rows, (m,)."""
+    """Return the pair scores (m,) of one query with `rows`, like `faiss_kernels.scan_rows`."""
     if vectors.is_wide:
         return scan_rows(query, vectors.values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)
@@ -28,7 +30,7 @@ def scan_column_rows(query: Floats, vectors: Vectors, rows: Rows, squared_distan
 
 
 def score_column_pairs(queries: Floats, places: Rows, vectors: Vectors, rows: Rows, squared_distance: bool) -> Floats:
-    """As `kernels.score_pairs`: pair scores of queries[places[i]] with row rows[i], (m,)."""
+    """Return the pair scores (m,) of queries[places[i]] with row rows[i], like `faiss_kernels.score_pairs`."""
     if vectors.is_wide:
         return score_pairs(queries, places, vectors.values, rows, squared_distance)
     out = np.empty(len(rows), np.float32)

@@ -1,19 +1,20 @@
-"""Exact search: the k best rows, the same ones and in the same order whichever way they were computed.
+"""Brute-force search: the exact top k, with identical rows and order on every code path.
 
-A pair's score is what `kernels.score_pairs` says; rows are ordered by score, then by row. To find the best without
-scoring every pair so, a search computes *keys* (larger is better) by the fastest means, keeps every row whose key is
-not provably worse than the k-th best, and scores those few:
+A pair's score is defined by `faiss_kernels.score_pairs`; rows are ordered by score, then by row. To avoid scoring every
+pair that way, a search computes *keys* (larger is better) by the fastest available method, keeps every row whose key is
+not provably worse than the k-th best, and scores only those:
 
-- one or a few queries stream the vectors through faiss's kernels, which are bound by memory bandwidth; where few rows
-  pass a mask, only those are touched, in place, and where many of all rows are wanted, pair scores are made at once;
-- many queries go through a blocked matrix product. For L2 the key is 2 q·x - |x|², whose cancellation is covered by
-  the tolerance, and the distance reported is recomputed from the differences.
+- One or a few queries stream the vectors through faiss's kernels, which are bound by memory bandwidth. If few rows pass
+  the mask, only those are read, in place. If k is a large share of the rows, pair scores are computed directly.
+- Many queries use a blocked matrix product. For L2 the key is 2 q·x - |x|², whose cancellation error the tolerance
+  covers, and the reported distance is recomputed from the differences.
 
-The bound comes from group maxima: rows are dealt into groups, and the k-th largest group maximum is a lower bound of
-the k-th best key, because k groups each hold a row at least as good. One reduction instead of a partition.
+The bound comes from group maxima. Rows are divided into groups, and the k-th largest group maximum is a lower bound on
+the k-th best key, because k groups each contain a row at least that good. This takes one reduction instead of a
+partition.
 
-The tolerance is the textbook bound on the error of an inner product of dimension d, d·u·|q|·|x| for each of the two
-sides (Higham, Accuracy and Stability of Numerical Algorithms, section 3.1).
+The tolerance is the textbook error bound of an inner product of dimension d, d·u·|q|·|x|, for each side of the
+comparison (Higham, Accuracy and Stability of Numerical Algorithms, section 3.1).
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ from elanus.index.vectors import Vectors, normalised
 from elanus.model.types import Metric
 
 FEW_QUERIES: Final = 5
-"""Up to here streaming beats the matrix product (measured: 60k x 384, equal at 6)."""
+"""Up to this many queries, streaming beats the matrix product (measured on 60k x 384; equal at 6)."""
 SPARSE_SHARE: Final = 0.5
-"""Passing share of a mask below which only the passing rows are touched."""
+"""Below this passing fraction, only the passing rows are read."""
 MANY_SHARE: Final = 1 / 32
-"""Share of all rows from which on reading the best ones a second time costs more than pair scores of all."""
+"""Once k exceeds this fraction of the rows, rereading the best rows costs more than pair-scoring all of them."""
 ROW_BLOCK: Final = 8192
 QUERY_BLOCK_MAX: Final = 256
 CANDIDATES_MAX: Final = 4 << 20
@@ -49,7 +50,7 @@ GATHERED_FLOAT_NS: Final = 0.4
 MATRIX_FLOAT_NS: Final = 0.03
 MATRIX_ROW_NS: Final = 1.0
 SCORED_ROW_NS: Final = 40.0
-"""Cost of one query for each float or row touched. Measured at 60k x 384 on one core, beyond its caches."""
+"""Cost of one query per float or row read. Measured on 60k x 384 on one core, beyond its caches."""
 UNIT_ROUNDOFF: Final = 2.0**-24
 WORST: Final = np.float32(-np.inf)
 
@@ -75,7 +76,7 @@ class _Task:
 
 
 def search_exact(vectors: Vectors, queries: Floats, k: int, metric: Metric, mask: RowMask | None = None) -> BestRows:
-    """The k best kept rows of every query; short answers are padded as `contract` says. `mask` None keeps all."""
+    """Return each query's top k rows within `mask` (None: all rows), padded as described in `contract`."""
     if mask is None or mask.count == len(vectors):
         return _search(_task(vectors, queries, k, metric, None, None))
     if mask.count < SPARSE_SHARE * len(vectors):
@@ -84,18 +85,18 @@ def search_exact(vectors: Vectors, queries: Floats, k: int, metric: Metric, mask
 
 
 def search_rows(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows) -> BestRows:
-    """The k best of the given rows; `rows` are distinct and ascending."""
+    """Return the top k among `rows`, which must be distinct and ascending."""
     return _search(_task(vectors, queries, k, metric, rows, None))
 
 
 def score_all(vectors: Vectors, query: Floats, metric: Metric, rows: Rows) -> Floats:
-    """The scores of one query (dim,) with the given rows, (m,)."""
+    """Return the scores (m,) of one query (dim,) with `rows`."""
     query = _prepared(query[None, :], metric)[0]
     return _finished(scan_column_rows(query, vectors, rows, metric is Metric.L2), vectors, rows, metric)
 
 
 def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
-    """The k best of scored rows (m,) of one query, as a (1, k) answer."""
+    """Select the top k of one query's scored rows (m,), as a (1, k) result."""
     keys = scores if metric.larger_is_better else -scores
     if len(keys) > k:
         chosen = np.flatnonzero(keys >= _bound(keys[:, None], k)[0])
@@ -104,7 +105,7 @@ def best_of(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
 
 
 def _ordered(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
-    """Scored rows of one query as a (1, k) answer. Postings have their rows as int32."""
+    """Sort one query's scored rows into a (1, k) result. Rows from postings may be int32."""
     scores = scores.astype(np.float32, copy=False)
     order = _order(-scores if metric.larger_is_better else scores, rows)[:k]
     if len(order) == k:
@@ -115,24 +116,26 @@ def _ordered(scores: Floats, rows: Rows, k: int, metric: Metric) -> BestRows:
 
 
 def _order(badness: Floats, rows: Rows) -> Rows:
-    """What sorts distinct rows by badness (float32, NaN last), equally bad ones by row. Many are sorted by one integer
-    that holds both, several times as fast."""
+    """Argsort distinct rows by `badness` (float32, NaN last), then by row.
+
+    Large inputs are sorted by one integer that packs both, which is several times as fast.
+    """
     if len(rows) < PACKED_ROWS_MIN:
         return np.lexsort((rows, badness))
-    bits = (badness + np.float32(0)).view(np.int32)  # of both zeros the same
-    # Bits of negative numbers ascend with their size.
+    bits = (badness + np.float32(0)).view(np.int32)  # turns -0.0 into 0.0
+    # The bits of negative floats ascend with their magnitude.
     ranks = np.where(bits < 0, bits ^ np.int32(0x7FFFFFFF), bits).astype(np.int64)
-    ranks[np.isnan(badness)] = 0x7FFFFFFF  # whatever their sign
+    ranks[np.isnan(badness)] = 0x7FFFFFFF  # regardless of sign
     return np.argsort(ranks << 32 | rows)
 
 
 def rows_near(vectors: Vectors, query: Floats, k: int, metric: Metric) -> Rows:
-    """Rows (1, m) among which are the k best of one query (1, dim), for `best_among`; k is no more than there are."""
+    """Return candidates (1, m) for `best_among` that include the top k of one query (1, dim). Requires k <= n."""
     return _rows_near(_task(vectors, query, k, metric, None, None), 0)[None]
 
 
 def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candidates: Rows) -> BestRows:
-    """The k best of each query's candidates (q, anything), which are distinct but for the -1 that pad them."""
+    """Return the top k of each query's candidates (q, any), which must be distinct apart from -1 padding."""
     task = _task(vectors, queries, k, metric, None, None)
     present = np.flatnonzero(candidates >= 0)
     places, rows = present // max(1, candidates.shape[1]), candidates.reshape(-1)[present]
@@ -144,12 +147,12 @@ def best_among(vectors: Vectors, queries: Floats, k: int, metric: Metric, candid
 
 
 def pairs_cost_us(vectors: Vectors, count: int) -> float:
-    """Estimated microseconds on one core of scoring that many rows of `best_among`."""
+    """Estimate the microseconds on one core for `best_among` to score `count` rows."""
     return count * (vectors.dimension * (GATHERED_FLOAT_NS + vectors.widening_ns) + SCORED_ROW_NS) / 1000
 
 
 def cost_us(vectors: Vectors, passing: int, query_count: int) -> float:
-    """Estimated microseconds on one core of `search_exact` for all queries, from the constants above."""
+    """Estimate the microseconds that `search_exact` takes on one core for all queries."""
     row_count, dimension = len(vectors), vectors.dimension
     sparse = passing < SPARSE_SHARE * row_count
     rows = passing if sparse else row_count
@@ -163,14 +166,14 @@ def cost_us(vectors: Vectors, passing: int, query_count: int) -> float:
 
 
 def empty_answer(query_count: int, k: int, metric: Metric) -> BestRows:
-    """An answer without rows."""
+    """Return a result that contains only padding."""
     worst = -np.inf if metric.larger_is_better else np.inf
     return BestRows(np.full((query_count, k), worst, np.float32), np.full((query_count, k), -1, np.int64))
 
 
 def _task(vectors: Vectors, queries: Floats, k: int, metric: Metric, rows: Rows | None, keep: Bools | None) -> _Task:
     check(queries.shape[1] == vectors.dimension, "queries and vectors differ in dimension")
-    check(keep is None or len(keep) == len(vectors), "the mask is of other rows")
+    check(keep is None or len(keep) == len(vectors), "the mask and the vectors differ in length")
     return _Task(vectors, _prepared(queries, metric), k, metric, rows, keep)
 
 
@@ -208,7 +211,7 @@ def _search_one(task: _Task, place: int) -> BestRows:
 
 
 def _rows_near(task: _Task, place: int) -> Rows:
-    """Every row that may be among the k best by its score: few more than k."""
+    """Return every row that may be in the top k by pair score; usually only a few more than k."""
     query, vectors = task.queries[place], task.vectors
     keys = scan_column(query, vectors, task.is_distance)
     if task.is_distance:
@@ -224,7 +227,7 @@ def _rows_near(task: _Task, place: int) -> Rows:
 
 
 def _scale(task: _Task, query: Floats, bound: float) -> float:
-    """What the rounding error of a streamed key is proportional to."""
+    """Return the magnitude that a streamed key's rounding error is proportional to."""
     if task.metric is Metric.COSINE:
         return 1.0
     if task.metric is Metric.L2:
@@ -244,7 +247,7 @@ def _search_matrix(task: _Task) -> BestRows:
 
 
 def _search_block(task: _Task, start: int, stop: int) -> BestRows:
-    """The queries [start, stop): candidates block by block, then one scoring of those that may be among the best."""
+    """Search the queries [start, stop): collect candidates block by block, then score the survivors once."""
     queries = task.queries[start:stop]
     transposed = np.ascontiguousarray(queries.T)
     slack = _slack(task, queries)
@@ -269,7 +272,7 @@ def _search_block(task: _Task, start: int, stop: int) -> BestRows:
 
 
 def _key_blocks(task: _Task, transposed: Floats) -> Iterator[tuple[Rows, Floats]]:
-    """Rows and keys (rows, q), block by block; a row that is not kept has the worst key."""
+    """Yield blocks of rows and their keys (rows, q). Masked-out rows get the worst key."""
     vectors = task.vectors
     for start in range(0, task.row_count, ROW_BLOCK):
         stop = min(start + ROW_BLOCK, task.row_count)
@@ -289,7 +292,7 @@ def _key_blocks(task: _Task, transposed: Floats) -> Iterator[tuple[Rows, Floats]
 
 
 def _slack(task: _Task, queries: Floats) -> Floats:
-    """Per query: how far apart two keys can be while their pair scores are ordered the other way; inf if unknown."""
+    """Return, per query, the largest key gap at which pair scores may be in the opposite order; inf if unknown."""
     lengths = np.sqrt(np.einsum("ij,ij->i", queries, queries, dtype=np.float64))
     largest = np.sqrt(task.vectors.largest_square)
     match task.metric:
@@ -310,7 +313,7 @@ def _overflows(task: _Task) -> bool:
 
 
 def _group_rows(row_count: int, k: int) -> int:
-    """Rows in a group: a power of two, such that there are at least 2 k groups where that is possible."""
+    """Return the group size: a power of two that gives at least 2 k groups, if possible."""
     size = GROUP_ROWS_MAX
     while size > 1 and row_count // size < 2 * k:
         size //= 2
@@ -318,7 +321,7 @@ def _group_rows(row_count: int, k: int) -> int:
 
 
 def _maxima(keys: Floats, k: int) -> Floats:
-    """Group maxima (groups, q) of keys (rows, q); a remainder of rows belongs to no group."""
+    """Return the group maxima (groups, q) of `keys` (rows, q). Leftover rows belong to no group."""
     size = _group_rows(len(keys), k)
     groups = len(keys) // size
     if size == 1:
@@ -327,7 +330,7 @@ def _maxima(keys: Floats, k: int) -> Floats:
 
 
 def _best_maxima(best: Floats | None, maxima: Floats, k: int) -> Floats:
-    """The k largest of both along the first axis, unordered; all of them while there are fewer than k."""
+    """Return up to k largest values of both arrays along the first axis, unordered."""
     merged = maxima if best is None else np.concatenate([best, maxima])
     if len(merged) <= k:
         return merged
@@ -335,7 +338,7 @@ def _best_maxima(best: Floats | None, maxima: Floats, k: int) -> Floats:
 
 
 def _bound(keys: Floats, k: int) -> Floats:
-    """A lower bound (q,) of the k-th best key of each column of keys (rows, q)."""
+    """Return a lower bound (q,) on the k-th best key in each column of `keys` (rows, q)."""
     maxima = _maxima(keys, k)
     if len(maxima) < k:
         return np.full(keys.shape[1], WORST)
@@ -343,7 +346,7 @@ def _bound(keys: Floats, k: int) -> Floats:
 
 
 def _finished(scores: Floats, vectors: Vectors, rows: Rows, metric: Metric) -> Floats:
-    """Pair kernel results as Milvus's scores."""
+    """Convert pair kernel results to Milvus's scores."""
     if metric is Metric.COSINE:
         scores *= vectors.inverse_norms_of(rows)
         np.clip(scores, -1, 1, out=scores)
@@ -351,14 +354,14 @@ def _finished(scores: Floats, vectors: Vectors, rows: Rows, metric: Metric) -> F
 
 
 def _without_nan(scores: Floats, task: _Task) -> Floats:
-    """Overflowing vectors score worst instead of not at all."""
+    """Give overflowing vectors the worst score instead of NaN."""
     if _overflows(task):
         scores[np.isnan(scores)] = WORST if task.metric.larger_is_better else np.float32(np.inf)
     return scores
 
 
 def _packed(places: Rows, rows: Rows, scores: Floats, shape: tuple[int, int], metric: Metric) -> BestRows:
-    """The first k of each query's scored rows, as a padded answer of `shape` (q, k)."""
+    """Pack each query's best k scored rows into a padded result of `shape` (q, k)."""
     query_count, k = shape
     badness = -scores if metric.larger_is_better else scores
     order = np.lexsort((rows, badness, places))

@@ -1,8 +1,8 @@
-"""The one module that loads faiss: its distance kernels behind typed functions, its threads, its library object.
+"""The only module that imports faiss: typed wrappers for its distance kernels, and its thread settings.
 
-Every kernel that takes row numbers computes a pair's score from the two vectors alone, by the same instructions that
-faiss's own indexes use: such a score does not depend on what else was asked. `scan` sums in another order for some
-dimensions and so may differ in the last bits; callers select with it and report the pair score.
+Every kernel that takes row numbers computes a *pair score* from the two vectors alone, with the same instructions as
+faiss's own indexes, so the score does not depend on the rest of the batch. `scan` sums in a different order for some
+dimensions and may differ in the last bits; callers select with it and report the pair score.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ from elanus.index.contract import Bytes, Floats, RowMask, Rows
 from elanus.model.types import Metric
 
 LONG_BYTES: Final = 16 * MIB
-"""Vectors of which a graph takes seconds. Smaller ones are not kept waiting by whoever else needs the cores."""
+"""From this size, building a graph takes seconds and runs at low priority. Smaller builds do not yield their cores."""
 
 
 @cache
 def library() -> ModuleType:
-    """faiss itself, loaded at the first call (about 60 ms).
+    """Import faiss on first use (about 60 ms).
 
-    Its threads sleep while they wait for one another: spinning, on cores that others use too, stretches a build of many
-    small steps (product codes) from seconds to minutes."""
+    Its threads are set to sleep at barriers. Spinning on shared cores stretches a build with many small steps, such as
+    product quantization, from seconds to minutes.
+    """
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     import faiss
 
@@ -40,26 +41,30 @@ def library() -> ModuleType:
 
 
 def ask_for_no_signals() -> None:
-    """Keep faiss from asking Python whether a signal came. It takes the interpreter's lock for that, in each search and
-    now and then on each thread of a build, and whoever gives it to such a thread waits until that has a core. The
-    signals of a server come to its event loop."""
+    """Stop faiss from polling Python for signals. A server receives its signals on the event loop.
+
+    The poll takes the GIL in every search and periodically on every build thread. A thread that yields the GIL to a
+    build thread has to wait until that thread gets a core.
+    """
     library().InterruptCallback.clear_instance()
 
 
 def initialize_thread(threads: int = 1) -> None:
-    """Let the calling thread use `threads` cores inside faiss. The setting belongs to the thread: serving threads
-    call this once when they start, builds set it for as long as they run."""
+    """Set the number of OpenMP threads that faiss uses for the calling thread.
+
+    Serving threads call this once at startup; builds set it for their duration.
+    """
     library().omp_set_num_threads(threads)
 
 
 def thread_limit() -> int:
-    """How many cores the calling thread may use inside faiss."""
+    """Return the number of OpenMP threads that faiss uses for the calling thread."""
     return int(library().omp_get_max_threads())
 
 
 @contextmanager
 def threads_set(threads: int) -> Iterator[None]:
-    """faiss may use that many cores on this thread meanwhile."""
+    """Set the calling thread's faiss thread count for the duration of the block."""
     before = thread_limit()
     initialize_thread(threads)
     try:
@@ -69,8 +74,7 @@ def threads_set(threads: int) -> Iterator[None]:
 
 
 def fill_graph(index: Any, vectors: Floats | Bytes) -> None:
-    """Add all vectors to an empty graph, on as many cores as this thread may use, behind everybody else if it takes
-    long."""
+    """Add all vectors to an empty graph with this thread's faiss thread count, at lowest priority if large."""
     threads = thread_limit()
 
     def fill() -> None:
@@ -84,17 +88,17 @@ def fill_graph(index: Any, vectors: Floats | Bytes) -> None:
 
 
 def faiss_metric(metric: Metric) -> int:
-    """faiss's number of the metric; COSINE is inner product, over vectors that were normalised."""
+    """Return faiss's enum for the metric. COSINE is inner product over normalized vectors."""
     return int(library().METRIC_L2 if metric is Metric.L2 else library().METRIC_INNER_PRODUCT)
 
 
 def selector(mask: RowMask) -> Any:
-    """A bitmap selector over the mask's packed bits. The selector keeps the bits alive; the mask packs them once."""
+    """Return a faiss bitmap selector for the mask. It keeps the bits alive; the mask packs them only once."""
     return library().IDSelectorBitmap(mask.bits)
 
 
 def scan(query: Floats, vectors: Floats, squared_distance: bool) -> Floats:
-    """One query (dim,) against all vectors: inner products or squared distances, (n,)."""
+    """Return the inner products or squared distances (n,) of one query (dim,) with all vectors."""
     faiss = library()
     count, dimension = vectors.shape
     out = np.empty(count, np.float32)
@@ -104,7 +108,7 @@ def scan(query: Floats, vectors: Floats, squared_distance: bool) -> Floats:
 
 
 def scan_rows(query: Floats, vectors: Floats, rows: Rows, squared_distance: bool) -> Floats:
-    """One query (dim,) against the vectors at `rows` (m,), in place: pair scores (m,)."""
+    """Return the pair scores (m,) of one query (dim,) with the vectors at `rows` (m,), without copying them."""
     faiss = library()
     out = np.empty(len(rows), np.float32)
     kernel = faiss.fvec_L2sqr_by_idx if squared_distance else faiss.fvec_inner_products_by_idx
@@ -114,7 +118,7 @@ def scan_rows(query: Floats, vectors: Floats, rows: Rows, squared_distance: bool
 
 
 def score_pairs(queries: Floats, places: Rows, vectors: Floats, rows: Rows, squared_distance: bool) -> Floats:
-    """Pair scores of queries[places[i]] with vectors[rows[i]], (m,)."""
+    """Return the pair scores (m,) of queries[places[i]] with vectors[rows[i]]."""
     faiss = library()
     out = np.empty(len(rows), np.float32)
     kernel = faiss.pairwise_indexed_L2sqr if squared_distance else faiss.pairwise_indexed_inner_product
@@ -126,7 +130,7 @@ def score_pairs(queries: Floats, places: Rows, vectors: Floats, rows: Rows, squa
 
 
 def hamming(query: Bytes, vectors: Bytes) -> npt.NDArray[np.int32]:
-    """Bits in which one query (width,) differs from each of the vectors (n, width), (n,)."""
+    """Return the Hamming distances (n,) of one query (width,) to the vectors (n, width)."""
     faiss = library()
     out = np.empty(len(vectors), np.int32)
     pointer = faiss.swig_ptr

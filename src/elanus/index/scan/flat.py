@@ -1,4 +1,4 @@
-"""FLAT: no index at all. The vector column is scanned; `exact` does it."""
+"""FLAT: builds no index. `brute_force` scans the vector column."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from elanus.model.types import Metric
 
 
 class Flat(Declaration):
-    """Exact scan."""
+    """The FLAT index type."""
 
     name = "FLAT"
     data_types = FLOAT_TYPES | LIST_TYPES
     metrics = FLOAT_METRICS
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """Needs no file."""
+        """Resolve to an index without a file."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), {}, needs_file=False)

@@ -1,9 +1,10 @@
-"""The index of a growing segment. Its first rows, the *head*, have codes; those added since, the *tail*, are scanned.
+"""The interim index of a growing segment: quantized codes for its first rows (the *head*), and a scan of the *tail*.
 
-The planner uses it as an index of all rows, so filters, ranges and scores are the same as with any other index. The
-head is a `CoarseCodes`: it needs no training, is built in the time of a few dozen scans, is soon extended over the
-tail, and takes a sixteenth of the vectors' memory. It is the same whatever index the field is defined with;
-`index.coarse` says what recall it gives."""
+The planner treats it as an index of all rows, so filters, ranges and scores behave as with any other index. The head is
+a `CoarseCodes`. It needs no training, takes as long to build as a few dozen scans, is cheap to extend over the tail,
+and uses one sixteenth of the vectors' memory. It is the same for every index type defined on the field. `two_bit`
+describes its recall.
+"""
 
 from __future__ import annotations
 
@@ -21,20 +22,21 @@ from elanus.index.vectors import Vectors
 from elanus.model.types import Metric
 
 EXACT_US_MIN: Final = 1000.0
-"""Rows whose scan is estimated cheaper get no head: about 12000 of 384 numbers."""
+"""No head is built while a scan is estimated to be cheaper than this: about 12000 rows of 384 dimensions."""
 TAIL_US_MIN: Final = 250.0
 TAIL_SHARE_MIN: Final = 0.05
-"""A head is extended over its tail when a scan of that is estimated dearer than the former, and it is this share of the
-head, whose codes are copied."""
+"""The head is extended once the tail takes TAIL_US_MIN to scan and is this fraction of the head, which is copied."""
 UNLIKE_SHARE_MIN: Final = 0.5
-"""The same share where later rows are so unlike the first that the head has to be built anew."""
+"""The corresponding fraction if later rows differ so much from the first that the head must be rebuilt."""
 SAMPLED_FACTOR: Final = 2
-"""With so many times the rows that it began with, a head is built anew, too, so that it follows the data."""
+"""The head is also rebuilt at this multiple of its initial row count, so that it tracks the data distribution."""
 
 
 def build_head(vectors: Vectors, metric: Metric, before: CoarseCodes | None = None) -> CoarseCodes | None:
-    """Codes of these rows; None where searches would not gain by them. `before`: those of the first rows, if any. They
-    come back, closed, where they cannot be extended."""
+    """Build or extend a head for these rows; return None if it would not speed up searches.
+
+    `before` is the current head, if any. If it cannot be extended, it is returned closed.
+    """
     if not can_be_coarse(vectors, metric):
         return None
     if before is not None and before.metric is metric and _follows_data(before, len(vectors)):
@@ -45,7 +47,7 @@ def build_head(vectors: Vectors, metric: Metric, before: CoarseCodes | None = No
 
 
 def _follows_data(head: CoarseCodes, row_count: int) -> bool:
-    """Whether so many rows may still be told by the ranges of the first."""
+    """Return whether the head's quantization ranges may still be used for `row_count` rows."""
     return head.takes_more and row_count < SAMPLED_FACTOR * head.sampled_count
 
 
@@ -54,7 +56,7 @@ def _pays(head: CoarseCodes, vectors: Vectors) -> bool:
 
 
 def build_codes(vectors: Vectors, metric: Metric) -> CoarseCodes | None:
-    """Codes of rows that are to be searched while the vectors are away: None where they don't tell rows apart."""
+    """Build codes for searching rows whose vectors are not resident; None if the codes cannot separate rows."""
     if metric.extension is not None or not can_be_coarse(vectors, metric):
         return None
     head = CoarseCodes(vectors, metric)
@@ -62,7 +64,7 @@ def build_codes(vectors: Vectors, metric: Metric) -> CoarseCodes | None:
 
 
 def is_worth_a_head(vectors: Vectors, head: CoarseCodes | None, metric: Metric) -> bool:
-    """Whether a head over all these rows should replace the one there is. There is none for other packages' metrics."""
+    """Return whether to replace `head` with one over all these rows. Plug-in metrics get no head."""
     if metric.extension is not None:
         return False
     if head is None or head.metric is not metric:
@@ -76,13 +78,13 @@ def _scan_us(vectors: Vectors, row_count: int) -> float:
 
 
 class InterimIndex:
-    """See the module's head. `head` indexes the first rows of `vectors`."""
+    """An index that uses `head` for the first rows of `vectors` and scans the rest."""
 
     index_type = "INTERIM"
     scores_exactly = True
 
     def __init__(self, head: CoarseCodes, vectors: Vectors) -> None:
-        check(head.row_count <= len(vectors), "the head is of more rows than there are")
+        check(head.row_count <= len(vectors), "the head has more rows than the column")
         self._head = head
         self._vectors = vectors
         self.metric = head.metric
@@ -96,7 +98,7 @@ class InterimIndex:
         return Vectors(self._vectors.values[start:], self._vectors.squares[start:])
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """See the contract. Under a mask it is an exact search: the planner asks without."""
+        """Search the head and the tail. With a mask it uses brute force; the planner does not pass one."""
         if mask is not None:
             return search_exact(self._vectors, queries, k, self.metric, mask)
         found = [self._search_one(query[None], k) for query in queries]
@@ -113,13 +115,11 @@ class InterimIndex:
         return best_among(self._vectors, query, k, self.metric, np.concatenate((near, late), axis=1))
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """See the contract."""
         return k
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """See the contract."""
         return params
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """The head's, and the scan of the tail."""
+        """Estimate the cost of searching the head and scanning the tail."""
         return self._head.cost_us(self._vectors, k) + _scan_us(self._vectors, self.row_count - self._head.row_count)

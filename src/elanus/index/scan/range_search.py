@@ -1,4 +1,4 @@
-"""Which scores a range search keeps."""
+"""The score filter of a range search."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from elanus.model.types import Metric
 
 
 def in_range(scores: Floats, metric: Metric, params: SearchParams) -> Bools:
-    """Which scores a range search keeps: better than `radius`, and not better than `range_filter`."""
+    """Return the mask of scores that are better than `radius` and not better than `range_filter`."""
     radius, inner = np.float32(_number(params, "radius")), params.get("range_filter")
     inside = scores > radius if metric.larger_is_better else scores < radius
     if inner is not None:

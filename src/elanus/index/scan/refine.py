@@ -1,7 +1,7 @@
-"""Codes that stand for vectors in an index: scalar codes by name, and how many candidates are scored again.
+"""Helpers for quantized indexes: scalar quantizers by name, training, and the number of candidates to refine.
 
-Scores of codes are only near those of the vectors. A segment keeps its vectors, mapped, so candidates are refined with
-the vectors themselves, which is at least as good as any code kept for it: `refine_type` is checked and described, and
+Quantized scores are approximate. A segment keeps its raw vectors memory-mapped, so candidates are refined with those,
+which is at least as accurate as any stored refinement code. `refine_type` is therefore only validated and reported, and
 costs no memory.
 """
 
@@ -22,7 +22,7 @@ from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType, Metric
 
 CANDIDATES: Final = "candidates"
-"""The search parameter by which `params_for` hands a number of candidates to `candidates`."""
+"""The internal search parameter through which `params_for` passes a candidate count to `candidates`."""
 
 _QUANTIZERS: Final = {
     "SQ4U": "QT_4bit_uniform",
@@ -40,25 +40,24 @@ SCALAR_CODE: Final = ChoiceParameter(
 REFINE: Final = FlagParameter("refine", False)
 REFINE_K: Final = NumberParameter("refine_k", 1.0, FLOAT32_MAX, 1.0)
 PQ_NITER: Final = 12
-"""Rounds of k-means for each part of a vector; more change recall by less than noise."""
+"""k-means iterations per PQ subspace. More change recall by less than the noise."""
 
 
 def refine_type(*others: str) -> ChoiceParameter:
-    """The parameter, for an index type that takes these codes beside those that all take."""
+    """Declare `refine_type` for an index type that accepts `others` in addition to the common values."""
     choices = (*others, "SQ6", "SQ8", "FP16", "BF16", "FP32", "FLAT")
     listed = ", ".join(choice.lower() for choice in choices)
     return ChoiceParameter("refine_type", choices, None, f"invalid refine type : {{}}, optional types are [{listed}]")
 
 
 def natively_coded(resolved: ResolvedIndex, field: FieldSchema) -> ResolvedIndex:
-    """With the parameter `code`, the code that holds the field's own numbers without a loss; none where that takes
-    floats."""
+    """Add the parameter `code`: the scalar quantizer that stores the field's type losslessly, unless it is float32."""
     code = _native_code(field.data_type, resolved.metric)
     return resolved if code is None else msgspec.structs.replace(resolved, params=resolved.params | {"code": code})
 
 
 def _native_code(data_type: DataType, metric: Metric | None) -> str | None:
-    """Under COSINE, vectors are normalised first, which whole numbers do not survive."""
+    """Choose the lossless quantizer. COSINE normalizes the vectors first, so int8 needs float16 there."""
     match data_type:
         case DataType.FLOAT16_VECTOR:
             return "FP16"
@@ -70,12 +69,12 @@ def _native_code(data_type: DataType, metric: Metric | None) -> str | None:
 
 
 def quantizer(code: str) -> int:
-    """faiss's number of a scalar code."""
+    """Return faiss's enum for a scalar quantizer."""
     return int(getattr(library().ScalarQuantizer, _QUANTIZERS[code]))
 
 
 def scalar_codes(values: Floats, metric: int, code: str) -> Any:
-    """A faiss index of scalar codes of all vectors, row by row."""
+    """Return a faiss index with the scalar-quantized vectors in row order."""
     index = library().IndexScalarQuantizer(values.shape[1], quantizer(code), metric)
     index.train(training_rows(values, 1))
     if len(values):
@@ -84,8 +83,10 @@ def scalar_codes(values: Floats, metric: int, code: str) -> Any:
 
 
 def candidate_count(k: int, params: SearchParams, built: Mapping[str, Setting]) -> int:
-    """How many rows by code a search for k takes: what the planner says, or `refine_k` times k of an index built with
-    `refine`, or `reorder_k`."""
+    """Return the number of candidates for a top-k search.
+
+    It is the largest of k, the planner's count, `reorder_k`, and `refine_k` * k if the index was built with `refine`.
+    """
     planned, reorder = params.get(CANDIDATES, 0), params.get("reorder_k", 0)
     refine_k = params.get("refine_k", 1.0)
     factor = float(refine_k) if built.get("refine") and isinstance(refine_k, int | float) else 1.0
@@ -94,7 +95,7 @@ def candidate_count(k: int, params: SearchParams, built: Mapping[str, Setting]) 
 
 
 def check_product_code(params: Mapping[str, Setting], field: FieldSchema) -> None:
-    """IndexParameterError unless the parts of a vector are equally long."""
+    """Raise IndexParameterError unless `m` divides the dimension."""
     parts = int(params.get("m", 1))
     if field.dimension and field.dimension % parts:
         raise IndexParameterError(
@@ -104,13 +105,12 @@ def check_product_code(params: Mapping[str, Setting], field: FieldSchema) -> Non
 
 
 def code_bits(wanted: Setting, row_count: int) -> int:
-    """Bits of a product code: there are never more centroids than rows."""
+    """Cap the bits per PQ code so that there are never more centroids than rows."""
     return max(1, min(int(wanted), max(row_count, 2).bit_length() - 1))
 
 
 def training_rows(values: Floats, least: int) -> Floats:
-    """At least that many rows to learn from: all of them, again and again where they are fewer, shorter each time, so
-    that there are as many centroids."""
+    """Return at least `least` training rows. Too few rows are repeated with shrinking norms, to keep them distinct."""
     if len(values) >= least:
         return values
     if not len(values):
@@ -120,5 +120,5 @@ def training_rows(values: Floats, least: int) -> Floats:
 
 
 def quiet_clustering(clustering: Any) -> None:
-    """k-means of few points is no fault worth a line on standard error."""
+    """Suppress faiss's warning on stderr about too few k-means training points."""
     clustering.min_points_per_centroid = 1

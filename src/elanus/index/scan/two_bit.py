@@ -1,16 +1,16 @@
-"""Codes of two bits a number, by which nearly all rows are ruled out of a search before their vectors are read.
+"""Two-bit scalar quantization, which rules out nearly all rows before their vectors are read.
 
-Each number of a vector is told by which of four ranges of its dimension it is in: below, about, or above the mean, at
-borders that lose least of a normal distribution (Max, "Quantizing for minimum distortion", 1960, table I). A pair of
-numbers is one of 16 centroids, so that faiss's fast scan of product codes (André, Kermarrec, Le Scouarnec, "Cache
-locality is not enough", 2015) estimates a score in a few nanoseconds, where a scan of the vectors waits for memory.
-Nothing is trained but means, so that codes are made in the time of a few dozen scans.
+Each dimension is quantized into four ranges around its mean, at the thresholds that are optimal for a normal
+distribution (Max, "Quantizing for minimum distortion", 1960, table I). A pair of dimensions is then one of 16
+centroids, so faiss's PQ fast scan (André, Kermarrec, Le Scouarnec, "Cache locality is not enough", 2015) estimates a
+score in a few nanoseconds, whereas a scan of the vectors is memory-bound. Training only computes means, so building the
+codes takes as long as a few dozen scans.
 
-An estimate is wrong by some error, and a row is left out when its estimate is worse than that of the k-th best one by
-more than the *slack*. Codes try themselves out when they are made: rows search for their own neighbours, and the slack
-is half as much again as the most by which a neighbour's estimate lagged behind. So queries like the data find nearly
-all, with an effort that follows the data and is known to the planner; where rows cannot be told apart by two bits,
-codes say that they do not pay. Queries unlike the data are tried, too, but not all that may come.
+Estimates have errors, so a row is ruled out only if its estimate is worse than the k-th best by more than the *slack*.
+The codes calibrate themselves when built: sample rows search for their own neighbours, and the slack is 1.5 times the
+largest amount by which a true neighbour's estimate lagged. Queries that resemble the data thus get nearly full recall,
+at a cost that adapts to the data and is known to the planner. If two bits cannot separate the rows, the codes report an
+infinite cost. Out-of-distribution queries are part of the calibration too, but it cannot cover all of them.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from elanus.index.vectors import SAFE_SQUARE_MAX, SAFE_SQUARE_MIN, Vectors, norm
 from elanus.model.types import Metric
 
 BORDER: Final = 0.9816
-"""Of the standard deviation, from the mean: between the two ranges of a side."""
+"""The distance of the outer thresholds from the mean, in standard deviations."""
 RANGES: Final = 4
 DIMENSION_MIN: Final = 32
 BYTE_NUMBERS: Final = 4
@@ -38,28 +38,32 @@ SAMPLE_ROWS: Final = 4096
 SCANNED_FLOAT_NS: Final = 0.015
 SCANNED_ROW_NS: Final = 1.0
 CALL_US: Final = 100.0
-"""Cost of one query. Measured at 60k x 384 on one core."""
+"""Cost of one query. Measured on 60k x 384 on one core."""
 CANDIDATES_MIN: Final = 100
 CANDIDATES_ROOT: Final = 0.6
-"""So many times the root of k times the rows are asked for at first, or more where a query of the trial had more. One
-that has still more scans the codes again, for as long as before: one query in some hundreds (15k to 150k x 384, k
-from 1 to 100). To ask for 1000 takes a quarter longer than to ask for 250 (60k x 384)."""
+"""The first scan fetches this factor times sqrt(k * rows) candidates, or more if a calibration query needed more.
+
+A query that needs still more scans the codes again, at the same cost. That happens to one query in several hundred (15k
+to 150k x 384, k from 1 to 100). Fetching 1000 takes 25% longer than fetching 250 (60k x 384).
+"""
 CANDIDATES_STEP: Final = 4
-"""Times more candidates are asked for where the last of them may still be among the best."""
+"""The growth of the candidate count when the last candidate may still be in the top k."""
 CANDIDATES_SHARE_MAX: Final = 1 / 8
-"""Of all rows. Beyond, the second look costs what the first one saved."""
+"""The maximum fraction of rows to rescore. Beyond it, rescoring costs what the quantized scan saved."""
 TRIAL_QUERIES: Final = 16
 TRIAL_K: Final = 50
 TYPICAL_K: Final = 10
 STRANGERS_SHARE: Final = 0.9
-"""Of the neighbours of queries unlike the data, how many must not lag further behind than the slack."""
+"""The fraction of out-of-distribution queries' neighbours that must lie within the slack."""
 SLACK_FACTOR: Final = 1.5
 LENGTH_MIN: Final = 1e-30
 
 
 class Ranges(NamedTuple):
-    """By dimension: the mean, what lies between the ranges (3, dim), and what each range stands for (4, dim). And how
-    far from the mean a vector usually is."""
+    """Per-dimension quantization: the mean, the thresholds (3, dim) and each range's value (4, dim).
+
+    `typical_length` is the median distance of a vector from the mean.
+    """
 
     mean: Floats
     borders: Floats
@@ -68,11 +72,13 @@ class Ranges(NamedTuple):
 
 
 class CoarseCodes:
-    """Codes of some vectors for one of Milvus's own metrics. They do not keep the vectors."""
+    """Two-bit codes of some vectors, for a built-in metric. They hold no reference to the vectors."""
 
     def __init__(self, vectors: Vectors, metric: Metric, before: CoarseCodes | None = None) -> None:
-        """Takes about 2 µs a row of 384 numbers on one core. `can_be_coarse` must hold. `before`: codes that these are
-        to continue, whose ranges they get; else ranges are found in a sample of these vectors."""
+        """Encode and calibrate, in about 2 µs per 384-dimensional row on one core. Requires `can_be_coarse`.
+
+        If these codes continue `before`, they reuse its ranges; otherwise the ranges come from a sample.
+        """
         self.metric = metric
         self.row_count = len(vectors)
         self._row_count_in_all = self.row_count + (0 if before is None else before.row_count)
@@ -80,9 +86,9 @@ class CoarseCodes:
         sample = self._prepared(vectors.take(_spread(vectors, SAMPLE_ROWS)))
         self._ranges: Ranges = _ranges_of(sample) if before is None else before._ranges
         self.sampled_count = self.row_count
-        """How many rows there were when the ranges were found."""
+        """The row count at the time the ranges were computed."""
         self.takes_more = True
-        """Whether they may be extended."""
+        """Whether the codes may be extended."""
         starts = range(0, len(vectors), BLOCK_ROWS)
         blocks = (self._prepared(vectors.block(start, start + BLOCK_ROWS)) for start in starts)
         codes = np.concatenate([_codes(block, self._ranges.borders) for block in blocks])
@@ -91,12 +97,14 @@ class CoarseCodes:
         self._slack = 0.0
         self._candidates_for_one = math.inf
         self._first_by_root = CANDIDATES_ROOT * math.sqrt(self.row_count)
-        """Of the candidates that are asked for at first, by the root of k."""
+        """The initial candidate count, divided by sqrt(k)."""
         self._try_out(vectors, sample)
 
     def extended(self, vectors: Vectors) -> CoarseCodes | None:
-        """Codes of more rows, of which the first ones are these; None where they do not tell the further ones apart.
-        Only those are looked at: they get the same ranges, and are tried out by themselves."""
+        """Return codes extended to all of `vectors`, or None if they cannot separate the new rows.
+
+        Only the new rows are read: they use the existing ranges and are calibrated separately.
+        """
         further = Vectors(vectors.values[self.row_count :], vectors.squares[self.row_count :])
         late = CoarseCodes(further, self.metric, self)
         if math.isinf(late.cost_us(further, TYPICAL_K)):
@@ -113,14 +121,16 @@ class CoarseCodes:
         return whole
 
     def closed(self) -> CoarseCodes:
-        """The same codes, which are not to be extended."""
+        """Return a copy that must not be extended."""
         same = copy.copy(self)
         same.takes_more = False
         return same
 
     def candidates(self, query: Floats, k: int) -> Rows | None:
-        """Rows (1, m) among which nearly all of the k best of one query (1, dim) are; None if they are too many. `k` is
-        no more than there are rows."""
+        """Return candidates (1, m) that include nearly all of the top k of one query (1, dim), or None if too many.
+
+        `k` must not exceed the row count.
+        """
         if math.isinf(self._slack):
             return None
         query = self._prepared(query)
@@ -137,7 +147,7 @@ class CoarseCodes:
             wanted = min(limit, CANDIDATES_STEP * wanted)
 
     def cost_us(self, vectors: Vectors, k: int) -> float:
-        """Estimated microseconds on one core of one query; infinite where codes do not tell rows apart."""
+        """Estimate the microseconds of one query on one core; infinite if the codes cannot separate rows."""
         count = max(k * self._candidates_for_one, k)
         if count >= self._limit(k):
             return math.inf
@@ -148,28 +158,28 @@ class CoarseCodes:
         return min(self.row_count, max(2 * k, CANDIDATES_MIN, int(CANDIDATES_SHARE_MAX * self._row_count_in_all)))
 
     def _prepared(self, vectors: Floats) -> Floats:
-        """As the metric compares them, and whole bytes of code wide."""
+        """Normalize the vectors for COSINE, and pad them to whole bytes of code."""
         values = normalised(vectors) if self.metric is Metric.COSINE else np.ascontiguousarray(vectors)
         return np.pad(values, ((0, 0), (0, self._padding))) if self._padding else values
 
     def _search(self, queries: Floats, count: int) -> BestRows:
-        """Keys, of which smaller is better, and rows. Where codes are all alike keys may be infinite, and rows -1."""
+        """Return keys (smaller is better) and rows. If all codes are equal, keys may be infinite and rows -1."""
         scores, rows = self._scan.search(queries, count)
         keys = -scores if self.metric.larger_is_better else scores
         keys[(rows < 0) | np.isnan(keys)] = np.inf
         return BestRows(keys, rows)
 
     def _length(self, query: Floats) -> float:
-        """What the errors of one query's estimates are proportional to."""
+        """Return the magnitude that a query's estimation errors are proportional to."""
         if self.metric is Metric.L2:
             return max(float(np.linalg.norm(query - self._ranges.mean)), self._ranges.typical_length)
         return float(np.linalg.norm(query))
 
     def _try_out(self, vectors: Vectors, sample: Floats) -> None:
-        """Set the slack, and how many candidates it leaves for each row wanted."""
+        """Calibrate the slack, and the number of candidates it leaves per requested row."""
         k, rows = min(TRIAL_K, self.row_count), _spread(vectors, TRIAL_QUERIES)
         strangers = _strangers(sample, len(rows))
-        if self.metric is not Metric.L2:  # Not all of them share what all rows have in common.
+        if self.metric is not Metric.L2:  # Some queries lack the rows' common offset.
             strangers[::2] -= self._ranges.mean
         queries = np.concatenate((vectors.take(rows), strangers[:, : vectors.dimension]))
         prepared = self._prepared(queries)
@@ -186,13 +196,13 @@ class CoarseCodes:
 
 
 def can_be_coarse(vectors: Vectors, metric: Metric) -> bool:
-    """Whether codes of these vectors tell anything: not by a handful of numbers, nor near the ends of float32."""
+    """Return whether two-bit codes are useful: enough dimensions, and norms away from the limits of float32."""
     is_wide, square = vectors.dimension >= DIMENSION_MIN, vectors.largest_square
     return is_wide and metric in FLOAT_METRICS and SAFE_SQUARE_MIN < square < SAFE_SQUARE_MAX
 
 
 def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
-    """How much worse than the k-th best key those of the k true rows are, (k,); infinite for one that was not found."""
+    """Return how far the keys of the k true rows lag behind the k-th best key, (k,); infinite if not found."""
     lags = np.full(len(truth), np.inf, np.float32)
     met = keys[np.isin(found, truth) & np.isfinite(keys)]
     lags[: len(met)] = met - keys[len(truth) - 1]
@@ -200,13 +210,13 @@ def _lags(keys: Floats, found: Rows, truth: Rows) -> Floats:
 
 
 def _strangers(sample: Floats, count: int) -> Floats:
-    """Vectors whose numbers are each of another row: unlike all rows, within the same bounds."""
+    """Return out-of-distribution vectors within the data's bounds, taking each dimension from a different row."""
     rows = (np.arange(count)[:, None] * 61 + np.arange(sample.shape[1]) * 97) % len(sample)
     return np.take_along_axis(sample, rows, axis=0)
 
 
 def _spread(vectors: Vectors, count: int) -> Rows:
-    """So many rows, evenly spread over all."""
+    """Return `count` evenly spaced rows."""
     return np.unique(np.linspace(0, len(vectors) - 1, min(count, len(vectors)), dtype=np.int64))
 
 
@@ -217,18 +227,18 @@ def _ranges_of(sample: Floats) -> Ranges:
 
 
 def _borders(sample: Floats) -> Floats:
-    """Between the ranges of each dimension (3, dim), ascending."""
+    """Return the ascending thresholds of each dimension, with shape (3, dim)."""
     mean, distance = sample.mean(axis=0), BORDER * sample.std(axis=0)
     return np.stack((mean - distance, mean, mean + distance))
 
 
 def _places(values: Floats, borders: Floats) -> Bytes:
-    """Which range each number is in, (n, dim)."""
+    """Return the range index of each value, with shape (n, dim)."""
     return np.asarray(sum((values > border).view(np.uint8) for border in borders), np.uint8)
 
 
 def _levels(sample: Floats, borders: Floats) -> Floats:
-    """What each range stands for, (4, dim): the mean of the sample's numbers in it."""
+    """Return the value of each range, (4, dim): the mean of the sample values in it."""
     places = _places(sample, borders)
     levels = np.empty((RANGES, sample.shape[1]), np.float32)
     edges = np.concatenate((borders[:1], borders, borders[-1:]))
@@ -241,13 +251,13 @@ def _levels(sample: Floats, borders: Floats) -> Floats:
 
 
 def _codes(values: Floats, borders: Floats) -> Bytes:
-    """Four numbers a byte, the first in the lowest bits, (n, dim / 4)."""
+    """Pack four dimensions per byte, the first in the lowest bits, with shape (n, dim / 4)."""
     words = _places(values, borders).view("<u4")
     return np.asarray(words | words >> 6 | words >> 12 | words >> 18).astype(np.uint8)
 
 
 def _fast_scan(levels: Floats, codes: Bytes, metric: Metric) -> Any:
-    """faiss's scan over the codes: pairs of numbers, each one of 16 centroids."""
+    """Build a faiss PQ fast-scan index over the codes, with 16 centroids per pair of dimensions."""
     faiss = faiss_kernels.library()
     dimension = levels.shape[1]
     pairs = levels.T.reshape(dimension // 2, 2, RANGES)

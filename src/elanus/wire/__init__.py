@@ -1,1 +1,4 @@
-"""The only place that knows Milvus's messages: calls of clients become values for the proxy, and its replies bytes."""
+"""The Milvus wire protocol: decodes client requests for the proxy and encodes its replies.
+
+No other package knows Milvus's protobuf messages.
+"""

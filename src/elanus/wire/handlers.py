@@ -1,4 +1,4 @@
-"""Calls of the Milvus service that are more, or less, than one method of the `Frontend`."""
+"""Handlers for the Milvus calls that do not map to exactly one `Frontend` method."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from elanus.wire.status import status_of
 
 
 async def has_collection(frontend: Frontend, request: CollectionRequest) -> bool:
-    """Whether the name or alias names a collection."""
+    """Return whether a collection has this name or alias."""
     try:
         await frontend.describe_collection(request)
     except CollectionNotFoundError:
@@ -44,7 +44,7 @@ async def has_collection(frontend: Frontend, request: CollectionRequest) -> bool
 
 
 async def describe_each(frontend: Frontend, requests: Sequence[CollectionRequest]) -> tuple[CollectionReply | Any, ...]:
-    """For each collection its description, or the `Status` of its refusal."""
+    """Return each collection's description, or the `Status` of its error."""
     replies: list[CollectionReply | Any] = []
     for request in requests:
         try:
@@ -55,7 +55,7 @@ async def describe_each(frontend: Frontend, requests: Sequence[CollectionRequest
 
 
 async def load_state(frontend: Frontend, request: PartitionsRequest) -> LoadState:
-    """A missing collection is a state here, not an error."""
+    """Return the load state. A missing collection is a state here, not an error."""
     try:
         return await frontend.load_state(request)
     except CollectionNotFoundError:
@@ -63,7 +63,7 @@ async def load_state(frontend: Frontend, request: PartitionsRequest) -> LoadStat
 
 
 async def loading_progress(frontend: Frontend, request: PartitionsRequest) -> int:
-    """Percentage; unlike GetLoadState, refuses collections that are missing or not loaded."""
+    """Return the load percentage. Unlike `load_state`, this raises if the collection is missing or not loaded."""
     state = await frontend.load_state(request)
     if state.state is LoadStatus.NOT_EXIST:
         raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection)
@@ -73,18 +73,18 @@ async def loading_progress(frontend: Frontend, request: PartitionsRequest) -> in
 
 
 async def health(frontend: Frontend, request: None) -> tuple[tuple[str, ...], tuple[Restriction, ...]]:
-    """Why the server is not well, and what it refuses although it is."""
+    """Return the reasons why the server is unhealthy or, if it is healthy, its quota restrictions."""
     reasons = await frontend.unhealthy_reasons()
     return reasons, () if reasons else await frontend.restrictions()
 
 
 async def metrics(frontend: Frontend, of_quotas: bool) -> tuple[StoredSize, ...] | None:
-    """What counts against quotas; None where the server is asked about itself."""
+    """Return the stored sizes for quota metrics, or None for system info."""
     return await frontend.stored_sizes() if of_quotas else None
 
 
 async def has_partition(frontend: Frontend, request: PartitionRequest) -> bool:
-    """Whether the collection, which must exist, has the partition."""
+    """Return whether the collection, which must exist, has the partition."""
     named = PartitionsRequest(database=request.database, collection=request.collection, partitions=(request.partition,))
     try:
         return bool(await frontend.list_partitions(named))
@@ -93,13 +93,13 @@ async def has_partition(frontend: Frontend, request: PartitionRequest) -> bool:
 
 
 async def loaded_segments(frontend: Frontend, request: CollectionRequest) -> tuple[SegmentInfo, ...]:
-    """Segments of a collection that is loaded."""
+    """Return the segments of a collection, which must be loaded."""
     await loading_progress(frontend, PartitionsRequest(database=request.database, collection=request.collection))
     return await frontend.list_segments(request)
 
 
 async def some_indexes(frontend: Frontend, request: IndexRequest) -> tuple[IndexReply, ...]:
-    """At least one index."""
+    """Describe the matching indexes. Raises NoIndexError if there are none."""
     replies = await frontend.describe_index(request)
     if not replies:
         raise NoIndexError(request.collection)
@@ -109,14 +109,14 @@ async def some_indexes(frontend: Frontend, request: IndexRequest) -> tuple[Index
 async def flush_all(
     frontend: Frontend, targets: Sequence[FlushRequest]
 ) -> tuple[tuple[str, tuple[FlushedCollection, ...]], ...]:
-    """Flush the targets, every database where none is given."""
+    """Flush the targets, or all databases if there are none."""
     return tuple(
         [(target.database, await frontend.flush(target)) for target in targets or await _every_database(frontend)]
     )
 
 
 async def compaction_plans(frontend: Frontend, request: int | CollectionRequest) -> CompactionState:
-    """Of one compaction, or of all lately in a collection."""
+    """Return the plans of one manual compaction, or of a collection's recent compactions."""
     if isinstance(request, int):
         return await frontend.compaction_state(request)
     return await frontend.compaction_tasks(request)
@@ -125,7 +125,7 @@ async def compaction_plans(frontend: Frontend, request: int | CollectionRequest)
 async def flush_all_state(
     frontend: Frontend, request: tuple[Sequence[FlushRequest], int]
 ) -> tuple[tuple[str, dict[str, bool]], ...]:
-    """By database, whether each collection is sealed up to the timestamp."""
+    """Return, by database, whether each collection is flushed up to the timestamp."""
     targets, timestamp = request
     states: list[tuple[str, dict[str, bool]]] = []
     for target in targets or await _every_database(frontend):
@@ -148,4 +148,4 @@ async def _names(frontend: Frontend, database: str) -> tuple[str, ...]:
 
 
 async def nothing(frontend: Frontend, request: Any) -> None:
-    """Calls answered from constants."""
+    """Do nothing: the handler of calls with a constant response."""

@@ -1,4 +1,4 @@
-"""What the table says of a call."""
+"""The specification of one RPC: a row of `rpc_table`."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ Seen: TypeAlias = Callable[[Rights, str, Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One row of the table. A `mutates` call that has begun is carried through when its client goes away. `refuse`,
-    where set, writes the response of a refused call from the request (None when it could not be decoded) and the
-    error. `seen`, where set, leaves in the reply what a user may know of; `sign` writes the user who calls into the
-    request."""
+    """One row of the RPC table.
+
+    A `mutates` call runs to completion even if its client disconnects. The optional hooks: `refuse` encodes an error
+    response from the request (None if decoding failed) and the error; `seen` removes what the user may not see from the
+    reply; `sign` records the calling user in the request.
+    """
 
     name: str
     need: Need

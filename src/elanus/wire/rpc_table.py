@@ -1,8 +1,8 @@
-"""The one table of Milvus's calls: how each is decoded, who answers it, what it needs, how the answer is encoded.
+"""The table of Milvus's RPCs, with each one's privilege, quota, decoder, handler and encoder.
 
-gRPC dispatch, access control, rate limits, metrics and the coverage report are read from it. A call with no handler is
-refused in its own response type with code 10. Calls without a row get the gRPC status UNIMPLEMENTED: clients rely on it
-where a 2.6 server does not know a call, and fall back on an older one.
+gRPC dispatch, access control, rate limits, metrics and the coverage report all derive from it. A call without a handler
+fails with code 10 in its own response type. A call without a row gets the gRPC status UNIMPLEMENTED, which clients rely
+on to fall back to an older call when a 2.6 server lacks a newer one.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from elanus.wire.rpc_spec import Call, Decode, Encode
 from elanus.wire.status import describe_status_of, in_response, status_of
 
 _LISTED_ROWS_MAX: Final = 1 << 20
-"""Rows of a refused insert that are listed one by one; the number is the client's word and may be anything."""
+"""Limit on the failed rows listed for a rejected insert. The row count comes from the client and is untrusted."""
 
 
 # --- small adapters -------------------------------------------------------------------------------------------------
@@ -45,7 +45,7 @@ def _done(request: Any, reply: Any) -> bytes:
 
 
 def _of_reply(function: Callable[..., bytes], *first: Any) -> Encode:
-    """An encoder that needs the reply alone."""
+    """Return an encoder that ignores the request."""
     return lambda request, reply: function(*first, reply)
 
 
@@ -58,7 +58,7 @@ def _collection(request_name: str) -> Decode:
 
 
 def _own_database(request_name: str) -> Decode:
-    """The database must be named in the request itself: the connection's own is never created, altered or dropped."""
+    """Return a decoder that ignores the connection's database, so that it is never implicitly changed or dropped."""
     return lambda data, database: decode.database(request_name, data, "")
 
 
@@ -67,12 +67,12 @@ def _refuse_description(request: Any, error: ElanusError) -> bytes:
 
 
 def _refuse_metrics(request: Any, error: ElanusError) -> bytes:
-    """With an empty document: clients parse it before they look at the status."""
+    """Encode the error with an empty JSON document, because clients parse it before they check the status."""
     return in_response(1, status_of(error)) + writer.text(2, "{}")
 
 
 def _refuse_rows(request: Any, error: ElanusError) -> bytes:
-    """A refused insert lists all its rows as failed."""
+    """Encode the error of an insert or upsert, listing all its rows as failed."""
     refusal = in_response(1, status_of(error))
     if request is None or request.row_count > _LISTED_ROWS_MAX:
         return refusal
@@ -86,7 +86,7 @@ async def _policy(frontend: Frontend, request: Any) -> Any:
 def _policy_change(
     name: str, privilege: str, decode_change: Decode, error_code: int, sign: Callable[[Any, str], Any] | None = None
 ) -> Call:
-    """A row that changes the policy. `error_code`: the deprecated one of its refusals."""
+    """Return the row of a call that changes the RBAC policy. `error_code` is the deprecated code of its errors."""
     return Call(
         name,
         needs(privilege),
@@ -549,18 +549,18 @@ _UNSERVED: Final = (
     ("RemoveFileResource", needs("RemoveFileResource"), Quota.NONE),
     ("ListFileResources", needs("ListFileResources"), Quota.NONE),
 )
-"""Calls of 2.6 that are refused for now: name, need, quota."""
+"""Unsupported calls of Milvus 2.6, as (name, privilege, quota)."""
 
 ABSENT: Final = frozenset(
     {
-        # no response type that carries a Status, or streams
+        # streaming, or the response has no Status
         "Dummy", "GetReplicateInfo", "CreateReplicateStream", "DumpMessages",
         # a 2.6 server has no handler for them
         "AddUserTags", "DeleteUserTags", "GetUserTags", "ListUsersWithTag", "CreateRowPolicy",
         "DropRowPolicy", "ListRowPolicies",
     }
 )  # fmt: skip
-"""Calls of the 2.6 protocol that are answered UNIMPLEMENTED, as all calls of later ones are that are not in `CALLS`."""
+"""Calls of the 2.6 protocol that return UNIMPLEMENTED, as do all later calls that are not in `CALLS`."""
 
 
 def _unserved(name: str, need: Need, quota: Quota) -> Call:
@@ -584,4 +584,4 @@ CALLS: Final[Mapping[str, Call]] = {
         *(_unserved(*row) for row in _UNSERVED),
     )
 }
-"""Every call this server answers, by name."""
+"""Every call that this server handles, by name."""

@@ -1,9 +1,9 @@
-"""Who has shown which password.
+"""Password authentication with a cache of results.
 
-A check of a password takes a core for tens of milliseconds, so it is made once for each user and password, and
-remembered for as long as the policy has the same hash for the user. Checks are made one after another on one thread,
-which rests after a wrong one. Who sends wrong passwords holds up nobody else: only so many checks wait for each user
-and address, and one more is refused.
+Verifying a password takes tens of milliseconds of CPU time, so each (user, password) pair is verified once and cached
+for as long as the user's hash in the policy is unchanged. Verifications run serially on one thread, which pauses after
+a wrong password. The queue is bounded per user and address, and further attempts are rejected, so a client that sends
+wrong passwords cannot starve others.
 """
 
 from __future__ import annotations
@@ -24,22 +24,24 @@ from elanus.model.errors import NotAuthenticatedError
 T = TypeVar("T")
 
 REMEMBERED_MAX: Final = 4096
-"""Passwords that were right; and as many that were wrong."""
+"""Size of the cache of correct passwords, and of the cache of wrong ones."""
 WAITING_MAX: Final = 256
 WAITING_EACH_MAX: Final = 4
-"""For one user from one address; all names that no user has count as one."""
+"""Limit on queued verifications per user and address. All unknown user names count as one user."""
 REST_S: Final = 0.2
-"""After a wrong password, so that guesses take a fifth of a core at most."""
+"""Pause after a wrong password, which limits guessing to a fifth of a core."""
 NO_HASH: Final = "$2b$10$8HsZ/OD9znLeKa9CYDYnLeQxLewN2ukKeYKljzXsxyqFSplBaVzxC"
-"""Of nothing that anybody knows. Checked for a name that no user has, so that the time of an answer does not tell which
-names there are."""
+"""Hash of an unknown password.
+
+It is checked for unknown users, so that response times do not reveal which users exist.
+"""
 
 Source: TypeAlias = tuple[str, str]
-"""User and address."""
+"""A user name and a client address."""
 
 
 class Credential(NamedTuple):
-    """What a caller says to be."""
+    """The user name and password that a client sent."""
 
     user: str
     password: str
@@ -49,22 +51,25 @@ class Credential(NamedTuple):
 
 
 class Logins:
-    """See the module's head."""
+    """Authenticates callers against the policy's password hashes."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._compute = runtime.compute
         self._clock = runtime.clock
         self._secret = runtime.random.token().encode()
-        """What the digests of passwords are keyed with."""
+        """Random key for the digests under which credentials are cached."""
         self._right: dict[bytes, tuple[str, str]] = {}
-        """User and hash, by the digest of what was sent."""
+        """Verified (user, password hash) by digest of the authorization header."""
         self._wrong: dict[bytes, str] = {}
-        """The hash that it did not match."""
+        """For the digest of a rejected header, the password hash that it failed to match."""
         self._turn = asyncio.Lock()
         self._waiting: Counter[tuple[Source, bytes]] = Counter()
 
     async def user_of(self, caller: Caller, rights: Rights) -> str:
-        """The user who calls. NotAuthenticatedError; OverloadedError when too many passwords wait to be checked."""
+        """Return the authenticated user's name.
+
+        Raises NotAuthenticatedError for wrong credentials, and OverloadedError if too many verifications are queued.
+        """
         digest = blake2b(caller.authorization.encode(), key=self._secret).digest()
         user, password_hash = self._right.get(digest, ("", ""))
         if password_hash and hash_of(user, rights) == password_hash:
@@ -79,12 +84,12 @@ class Logins:
         return credential.user
 
     async def _check(self, key: tuple[Source, bytes], credential: Credential, password_hash: str) -> None:
-        """Know whether the password is right. Those who wait with the same one are told together."""
+        """Verify a password and cache the result. Concurrent callers with the same credential share one check."""
         source, digest = key
         if key not in self._waiting:
             waiting = sum(one == source for one, _ in self._waiting)
             if waiting >= WAITING_EACH_MAX or len(self._waiting) >= WAITING_MAX:
-                raise OverloadedError("too many passwords wait to be checked: try again")
+                raise OverloadedError("too many password checks are waiting; try again")
         self._waiting[key] += 1
         try:
             async with self._turn:
@@ -105,13 +110,13 @@ class Logins:
 
 
 def hash_of(user: str, rights: Rights) -> str:
-    """Of the user's password; empty for a name that no user has."""
+    """Return the user's password hash, or "" for an unknown user."""
     known = rights.user(user)
     return "" if known is None else known.password_hash
 
 
 def credential_of(authorization: str) -> Credential:
-    """What a header says: `Bearer user:password`, `Basic` and the same in base64, or, as gRPC has it, base64 alone."""
+    """Parse an authorization header: `Bearer user:password`, `Basic <base64>`, or bare base64 as gRPC sends it."""
     if not authorization:
         raise NotAuthenticatedError("missing authorization in header")
     scheme, _, token = authorization.partition(" ")

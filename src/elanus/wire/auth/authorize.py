@@ -1,7 +1,8 @@
-"""The gate before each call: who calls, and whether they may.
+"""The access check before each call: authentication, then RBAC authorization.
 
-The decision is `access.decide`'s; here stands what it is asked: the privilege that the table names, and the objects
-that the request names, an alias standing for its collection. A refusal is the same whether an object is there or not.
+`access.authorize` makes the decision. This module supplies its inputs: the privilege from the RPC table and the objects
+that the request names, with aliases resolved to their collections. A denial is the same whether or not the object
+exists.
 """
 
 from __future__ import annotations
@@ -26,20 +27,22 @@ _ADDING: Final = Need("AddCollectionField", _COLLECTION)
 
 
 class Known(Protocol):
-    """What the proxy knows of access control."""
+    """The proxy's view of access control."""
 
     def rights(self) -> Rights:
-        """Those of the newest policy. UnavailableError where it may have changed unheard."""
+        """Return the rights of the newest policy. Raises UnavailableError if the cached policy may be stale."""
         ...
 
     async def place_of(self, request: CollectionRequest) -> tuple[str, str]:
-        """Database and name of the collection, whether its name, an alias or its number was given. Where there is none,
-        what was given, and two empty texts for a number."""
+        """Resolve a collection name, alias or id to (database, collection name).
+
+        If there is no such collection, return the given names, or two empty strings for an id.
+        """
         ...
 
 
 class Subject(NamedTuple):
-    """An object that a request names; `name` is `*` where it names none."""
+    """An object that a request refers to. `name` is `*` if the request names none."""
 
     database: str
     name: str
@@ -47,7 +50,7 @@ class Subject(NamedTuple):
 
 
 class AccessGate:
-    """Implements `wire.calls.Gate`."""
+    """The RBAC implementation of `wire.dispatch.Gate`."""
 
     def __init__(self, known: Known, logins: Logins) -> None:
         self._known = known
@@ -57,28 +60,28 @@ class AccessGate:
         while True:
             rights = self._known.rights()
             user = await self._logins.user_of(caller, rights)
-            if rights is self._known.rights():  # The password was not changed while it was checked.
+            if rights is self._known.rights():  # The policy did not change during the check.
                 return user
 
     async def check(self, user: str, call: Call, request: Any) -> None:
-        # To add a field takes the same privilege by either call.
+        # Adding a field needs the same privilege through either RPC.
         need = _ADDING if isinstance(request, AddFieldRequest) else call.need
         if not need.privilege:
             return
         is_plain = need.fields == _COLLECTION and not need.into
         if is_plain and isinstance(request, CollectionRequest) and request.collection:
-            # As below, in a third of the time: searches and writes come this way.
+            # Fast path for searches and writes: the same check as below, in a third of the time.
             place = await self._known.place_of(request)
             if self._known.rights().allows(user, need.privilege, *place):
                 return
         if isinstance(request, GrantQuestion) and self._known.rights().has_role(user, request.role):
-            return  # Everybody may know what their own roles may do.
+            return  # Users may always list the grants of their own roles.
         for subject in subjects_of(need, request):
             if not await self._allows(user, need.privilege, subject):
                 raise NotPermittedError(need.privilege, user, subject.database)
 
     async def _allows(self, user: str, privilege: str, subject: Subject) -> bool:
-        """Everybody may do everything about themselves."""
+        """Return whether the user has the privilege on the subject. Users have all privileges on themselves."""
         database, name, collection_id = subject
         if PRIVILEGES[privilege].object_type is ObjectType.USER:
             if name == user:
@@ -93,8 +96,11 @@ class AccessGate:
 
 
 def subjects_of(need: Need, request: Any) -> Iterator[Subject]:
-    """What the request is about, one by one. What is about the whole cluster is decided in the default database:
-    whoever was granted everything in another one has no say about users or other databases."""
+    """Yield the objects that the request needs the privilege on.
+
+    Cluster-level privileges are checked in the default database, so full rights in another database give no control
+    over users or other databases.
+    """
     is_about_cluster = not need.fields and PRIVILEGES[need.privilege].level is PrivilegeLevel.CLUSTER
     parts = [] if is_about_cluster else list(_parts(request))
     if not parts:
@@ -112,7 +118,7 @@ def subjects_of(need: Need, request: Any) -> Iterator[Subject]:
 
 
 def _parts(request: Any) -> Iterator[Request]:
-    """The requests in a request value, which may be a tuple of them and of other things."""
+    """Yield the requests in a request value, which may be a nested tuple that also holds other values."""
     if isinstance(request, Request):
         yield request
     elif isinstance(request, tuple):

@@ -1,4 +1,4 @@
-"""Who calls, read from the headers of gRPC and of HTTP."""
+"""Extracts the caller's credentials, database and deadline from request headers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from elanus.model.caller import Caller
 
 
 def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) -> Caller:
-    """Whoever sent a gRPC request with these headers, at this time of the monotonic clock."""
+    """Return the caller of a gRPC request. `now_s` is the monotonic time from which its timeout counts."""
     database = authorization = b""
     deadline_s = inf
     for name, value in headers:

@@ -1,4 +1,4 @@
-"""What access control asks of a call: a privilege, the objects that the request names, and of a list what is shown."""
+"""The privilege that a call requires, and the filters that hide unauthorized entries from listings."""
 
 from __future__ import annotations
 
@@ -12,9 +12,12 @@ from elanus.quotas.storage import StoredSize
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """`privilege`: Milvus's name of it; empty: whoever has a password may. `fields`: members of the request that name
-    the objects, each one or several; without any, the call is about the server or a database as a whole. `into`: the
-    member that names another database, in all of which the privilege is needed, too."""
+    """The privilege that a call requires.
+
+    `privilege` is Milvus's name for it; if it is empty, any authenticated user may call. `fields` are the request
+    attributes that name the objects, one or several each; without any, the call applies to the whole server or
+    database. `into` is the attribute that names a second database, on all of which the privilege is also required.
+    """
 
     privilege: str = ""
     fields: tuple[str, ...] = ()
@@ -25,22 +28,22 @@ ANYBODY: Final = Need()
 
 
 def needs(privilege: str, *fields: str, into: str = "") -> Need:
-    """A row's entry."""
+    """Return the `Need` for a row of the RPC table."""
     return Need(privilege, fields, into)
 
 
 def seen_collections(rights: Rights, user: str, replies: tuple[CollectionReply, ...]) -> tuple[CollectionReply, ...]:
-    """Those that the user was granted something on."""
+    """Return the collections on which the user has some grant."""
     return tuple([reply for reply in replies if rights.sees_collection(user, reply.database, reply.name)])
 
 
 def seen_databases(rights: Rights, user: str, replies: tuple[DatabaseReply, ...]) -> tuple[DatabaseReply, ...]:
-    """Those in which the user was granted something."""
+    """Return the databases in which the user has some grant."""
     return tuple([reply for reply in replies if rights.sees_database(user, reply.name)])
 
 
 def seen_sizes(rights: Rights, user: str, sizes: tuple[StoredSize, ...] | None) -> tuple[StoredSize, ...] | None:
-    """Those of such collections; None, which tells of no collection, as it is."""
+    """Return the sizes of the collections on which the user has some grant. None is passed through."""
     if sizes is None:
         return None
     return tuple([size for size in sizes if rights.sees_collection(user, size.database, size.collection)])

@@ -1,7 +1,7 @@
-"""Request bytes into the values of `model.requests`, for all calls but writes and reads.
+"""Decodes requests into the values of `model.requests`, for all calls except writes and reads.
 
-Each function takes the raw request and the database from the call's metadata, which counts where the request names
-none. Names and limits are the proxy's to check; refused here is only what has no value to be decoded to.
+Each function takes the raw request and the database from the call's metadata, which applies if the request names none.
+The proxy validates names and limits; this module rejects only what cannot be represented.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _SYSTEM_INFO, _QUOTAS = "system_info", "quota"
 
 
 def consistency_level(number: int) -> ConsistencyLevel:
-    """The level of that number on the wire."""
+    """Return the consistency level for its protobuf enum value."""
     try:
         return ConsistencyLevel(number)
     except ValueError:
@@ -66,7 +66,7 @@ def create_collection(data: bytes, database: str) -> CreateCollectionRequest:
 
 
 def collection(request_name: str, data: bytes, database: str) -> CollectionRequest:
-    """Any request with `db_name`, `collection_name` and perhaps `collectionID`."""
+    """Decode any request with `db_name`, `collection_name` and optionally `collectionID`."""
     message = parse(request_name, data)
     return CollectionRequest(
         database=message.db_name or database,
@@ -125,7 +125,7 @@ def add_field(data: bytes, database: str) -> AddFieldRequest:
 
 
 def change_function(request_name: str, data: bytes, database: str) -> ChangeFunctionRequest:
-    """Any request about a function of a schema."""
+    """Decode a request that adds, alters or drops a schema function."""
     message = parse(request_name, data)
     return ChangeFunctionRequest(
         database=message.db_name or database,
@@ -137,7 +137,10 @@ def change_function(request_name: str, data: bytes, database: str) -> ChangeFunc
 
 
 def field_property(name: str) -> str:
-    """A property of a field. Clients translate this one when they create a field and not when they alter one."""
+    """Normalize a field property name.
+
+    Clients translate `mmap_enabled` when creating a field but not when altering it.
+    """
     return "mmap.enabled" if name == "mmap_enabled" else name
 
 
@@ -188,7 +191,7 @@ def _load(message: Any, database: str, partitions: tuple[str, ...]) -> LoadReque
 
 
 def _some_partitions(names: Iterable[str]) -> tuple[str, ...]:
-    """At least one name: none would mean all of the collection."""
+    """Return the partition names. An empty list is rejected, because it would mean the whole collection."""
     partitions = tuple(names)
     if not partitions:
         text = "due to no partition specified"
@@ -211,7 +214,7 @@ def release_partitions(data: bytes, database: str) -> PartitionsRequest:
 
 
 def load_state(request_name: str, data: bytes, database: str) -> PartitionsRequest:
-    """GetLoadState and GetLoadingProgress."""
+    """Decode a GetLoadState or GetLoadingProgress request."""
     message = parse(request_name, data)
     return PartitionsRequest(
         database=message.db_name or database,
@@ -222,7 +225,7 @@ def load_state(request_name: str, data: bytes, database: str) -> PartitionsReque
 
 # --- partitions, aliases, databases ---------------------------------------------------------------------------------
 def partition(request_name: str, data: bytes, database: str) -> PartitionRequest:
-    """Any request about one named partition."""
+    """Decode any request about one named partition."""
     message = parse(request_name, data)
     return PartitionRequest(
         database=message.db_name or database,
@@ -232,7 +235,7 @@ def partition(request_name: str, data: bytes, database: str) -> PartitionRequest
 
 
 def show_partitions(data: bytes, database: str) -> tuple[PartitionsRequest, bool]:
-    """The request, and whether only loaded partitions are wanted."""
+    """Return the request, and whether it asks only for loaded partitions."""
     message = parse("ShowPartitionsRequest", data)
     request = PartitionsRequest(
         database=message.db_name or database,
@@ -244,7 +247,7 @@ def show_partitions(data: bytes, database: str) -> tuple[PartitionsRequest, bool
 
 
 def alias(request_name: str, data: bytes, database: str) -> AliasRequest:
-    """Any request about one alias; drop and describe name no collection."""
+    """Decode any request about one alias. Drop and describe requests name no collection."""
     message = parse(request_name, data)
     return AliasRequest(
         database=message.db_name or database,
@@ -254,7 +257,7 @@ def alias(request_name: str, data: bytes, database: str) -> AliasRequest:
 
 
 def database(request_name: str, data: bytes, metadata_database: str) -> DatabaseRequest:
-    """Requests whose object is the database itself."""
+    """Decode any request about a database itself."""
     message = parse(request_name, data)
     return DatabaseRequest(
         database=message.db_name or metadata_database,
@@ -276,7 +279,7 @@ def create_index(data: bytes, database: str) -> CreateIndexRequest:
 
 
 def index(request_name: str, data: bytes, database: str) -> IndexRequest:
-    """Describe, drop, statistics, state and progress."""
+    """Decode a request to describe or drop an index, or to get its statistics, state or progress."""
     message = parse(request_name, data)
     return IndexRequest(
         database=message.db_name or database,
@@ -305,13 +308,13 @@ def flush_state(data: bytes, database: str) -> FlushStateRequest:
 
 
 def flush_all(data: bytes, database: str) -> tuple[FlushRequest, ...]:
-    """What to flush; an empty tuple means every database."""
+    """Return the flush targets. An empty tuple means all databases."""
     message = parse("FlushAllRequest", data)
     return _flush_targets(message)
 
 
 def flush_all_state(data: bytes, database: str) -> tuple[tuple[FlushRequest, ...], int]:
-    """What was flushed (empty: every database), and the timestamp up to which."""
+    """Return the flush targets (empty: all databases) and the flush timestamp."""
     message = parse("GetFlushAllStateRequest", data)
     return _flush_targets(message), max([message.flush_all_ts, *message.flush_all_tss.values()])
 
@@ -335,7 +338,7 @@ def compact(data: bytes, database: str) -> CompactRequest:
         collection_id=message.collectionID,
         major=message.majorCompaction,
         deletes_only=message.l0Compaction,
-        # Clients ask for one segment of all by the largest number there is.
+        # Clients request a single output segment by sending the largest int64.
         target_bytes=min(message.target_size * MIB, _TARGET_BYTES_MAX),
     )
 
@@ -345,7 +348,7 @@ def compaction_id(request_name: str, data: bytes, database: str) -> int:
 
 
 def compaction_plans(data: bytes, database: str) -> int | CollectionRequest:
-    """Of one compaction that was asked for, or of all lately in a collection."""
+    """Return the id of a manual compaction, or the collection whose recent compactions are requested."""
     message = parse("GetCompactionPlansRequest", data)
     if not message.collection_name and not message.collection_id:
         return int(message.compactionID)
@@ -362,7 +365,7 @@ def segments(request_name: str, data: bytes, database: str) -> CollectionRequest
 
 
 def metrics(data: bytes, database: str) -> bool:
-    """GetMetrics, whose request is a JSON document: whether it asks what quotas look at, and not what is served."""
+    """Decode a GetMetrics request, a JSON document. Return True for quota metrics and False for system info."""
     text = parse("GetMetricsRequest", data).request
     try:
         document = json.loads(text)
@@ -388,4 +391,4 @@ def list_databases(data: bytes, database: str) -> None:
 
 
 def nothing(data: bytes, database: str) -> None:
-    """Calls about the server itself, which answer the same whatever is asked, and calls that are refused."""
+    """Ignore the request: for calls whose reply does not depend on it, and for unsupported calls."""

@@ -1,6 +1,6 @@
-"""Writes and reads as sent into values: insert, upsert, delete, search, query.
+"""Decodes write and read requests: insert, upsert, delete, search and query.
 
-Column data is cut out of the raw bytes before protobuf sees the request, so that megabytes of floats are never parsed.
+Column data is sliced out of the raw bytes before protobuf sees the request, so megabytes of floats are never parsed.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from elanus.wire.proto.parse import parse
 _FIELDS_DATA: Final = 5
 _PLACEHOLDERS, _PLACEHOLDER_TYPE, _PLACEHOLDER_VALUES = 1, 2, 3
 WALKED_BYTES_MIN: Final = 16 * 1024
-"""Bytes of a group of queries from which walking it beats protobuf, which copies each query."""
+"""Size of a placeholder group from which reading it directly is faster than protobuf, which copies each query."""
 
 
 # --- writes ---------------------------------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ def _chain_params(values: Any) -> dict[str, Any]:
 
 
 def _chain_value(value: Any) -> Any:
-    """As a plain Python value."""
+    """Convert a `FunctionParamValue` to a plain Python value."""
     member = value.WhichOneof("value")
     if member == "array_value":
         return [_chain_value(one) for one in value.array_value.values]
@@ -178,7 +178,7 @@ def _chain_value(value: Any) -> Any:
 
 
 def _bucket_levels(message: Any) -> Iterator[BucketLevel]:
-    """The levels of a search aggregation, from the outermost one on."""
+    """Yield the levels of a search aggregation, outermost first."""
     level = message.search_aggregation if message.HasField("search_aggregation") else None
     while level is not None:
         has_hits = level.HasField("top_hits")
@@ -218,7 +218,7 @@ def hybrid_search(data: bytes, database: str) -> HybridSearchRequest:
 
 
 def decode_ids(message: Any) -> Column:
-    """An `IDs` message as a column of keys."""
+    """Convert an `IDs` message to a column of primary keys."""
     if message.WhichOneof("id_field") == "str_id":
         return Column(pa.array(list(message.str_id.data), pa.large_string()))
     return Column(np.array(message.int_id.data, np.int64))
@@ -255,7 +255,7 @@ def _consistency(message: Any) -> Consistency:
 
 # --- filter templates -----------------------------------------------------------------------------------------------
 def _templates(values: Any) -> dict[str, Any]:
-    """Template values as plain Python values and lists."""
+    """Convert filter template values to plain Python values and lists."""
     return {name: _template(value) for name, value in values.items()}
 
 
@@ -287,9 +287,10 @@ def _document(value: bytes) -> Any:
 
 # --- query vectors --------------------------------------------------------------------------------------------------
 def placeholders(group: bytes, walked_bytes_min: int = WALKED_BYTES_MIN) -> tuple[npt.NDArray[Any], DataType]:
-    """The queries of a serialized `PlaceholderGroup` and their type.
+    """Return the queries of a serialized `PlaceholderGroup` and their type.
 
-    Dense vectors come as (n, width) in the type's storage dtype; sparse rows (bytes) and texts (str) as (n,) objects.
+    Dense vectors have shape (n, width) in the type's storage dtype. Sparse rows (bytes) and texts (str) are object
+    arrays of shape (n,).
     """
     kind, raw = (len(group) >= walked_bytes_min and _uniform(group)) or (None, None)
     if kind is None or raw is None:
@@ -302,7 +303,7 @@ def placeholders(group: bytes, walked_bytes_min: int = WALKED_BYTES_MIN) -> tupl
         kind, raw = placeholder.type, _joined(list(placeholder.values))
     data_type = data_type_of(kind)
     if raw.shape[1] % np.dtype(NUMPY_DTYPES[data_type]).itemsize:
-        raise RequestError(f"a query of {raw.shape[1]} bytes is no {data_type.label}")
+        raise RequestError(f"a query of {raw.shape[1]} bytes is not a valid {data_type.label}")
     return raw.view(NUMPY_DTYPES[data_type]), data_type
 
 
@@ -310,11 +311,11 @@ def _placeholder_group(group: bytes) -> Any:
     try:
         return parse("PlaceholderGroup", group)
     except DecodeError as error:
-        raise BadParameterError("the placeholder group is not one") from error
+        raise BadParameterError("the placeholder group cannot be parsed") from error
 
 
 _LEXICAL: Final = 0
-"""The type of highlighters that mark words."""
+"""Enum value of the lexical highlighter."""
 _VECTOR_LISTS: Final = {
     300: DataType.BINARY_VECTOR,
     301: DataType.FLOAT_VECTOR,
@@ -335,9 +336,10 @@ _DENSE_TYPES: Final = frozenset(
 
 
 def _uniform(group: bytes) -> tuple[int, npt.NDArray[np.uint8]] | None:
-    """Type and (n, bytes) of a group written as serializers do: one placeholder whose dense values have one length.
+    """Return the type and an (n, bytes) array of a canonical group: one placeholder with equal-length dense values.
 
-    Each value then takes the same number of bytes with the same header, so all of them are one strided view.
+    Each value then has the same size and header, so all of them can be read as one strided view. Return None for any
+    other group.
     """
     try:
         outer = reader.payload(group, 0, len(group))

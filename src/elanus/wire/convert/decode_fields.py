@@ -1,10 +1,11 @@
-"""Column data as sent (`FieldData`) into `IncomingField`s.
+"""Decodes `FieldData` messages into `IncomingField` columns.
 
-Packed numbers and byte vectors are read in place from the request's bytes; strings, documents and array rows go through
-protobuf's C parser and Arrow. A field in an unusual wire form is first made canonical by protobuf (see `wire.walk`).
+Packed numbers and byte vectors are read in place from the request's bytes. Strings, JSON documents and array rows go
+through protobuf's C parser and Arrow. A field in a non-canonical encoding is first re-serialized by protobuf (see
+`wire.proto.reader`).
 
-Rows that are null may be left out of the payload or filled; both become a full-length column here. So may elements of
-arrays and of lists of vectors (see `model.elements` for what they are in a column).
+Clients may omit null rows from the payload or send filler values; both become a full-length column here. The same holds
+for the elements of arrays and vector arrays (`model.elements` describes their representation).
 """
 
 from __future__ import annotations
@@ -75,21 +76,21 @@ _MEMBER_ELEMENTS: Final[Mapping[str, DataType]] = {
 
 
 _OWN_FLAGS: Final = attrgetter("valid_data")
-"""Of one row of arrays or of lists of vectors: which elements are not null."""
+"""Gets the validity flags of the elements in one row of an array or vector array."""
 EXPANDED_BYTES_MAX: Final = 1 * GIB
-"""Size of a column after rows left out as null were filled in."""
+"""Size limit of a column after its omitted null rows are filled in."""
 _DIMENSION_MAX: Final = DIMENSION_MAX * 8
-"""Binary vectors count bits."""
+"""The dimension of binary vectors counts bits."""
 
 
 def decode_fields(data: bytes, start: int, stop: int) -> tuple[IncomingField, ...]:
-    """The field in the `FieldData` message, or the parts of a struct array, named `struct[sub]`."""
+    """Decode a `FieldData` message into one field, or a struct array's sub-fields named `struct[sub]`."""
     message = _struct_in(data, start, stop)
     if message is None:
         return (decode_field(data, start, stop),)
     parts = [part.SerializeToString() for part in message.struct_arrays.fields]
     del message.struct_arrays.fields[:]
-    parse("FieldData", message.SerializeToString())  # refuses what isn't read; the parts are looked at one by one
+    parse("FieldData", message.SerializeToString())  # rejects unsupported fields; sub-fields are checked below
     return tuple(
         msgspec.structs.replace(part, name=f"{message.field_name}[{part.name}]")
         for part in (decode_field(serialized, 0, len(serialized)) for serialized in parts)
@@ -97,7 +98,7 @@ def decode_fields(data: bytes, start: int, stop: int) -> tuple[IncomingField, ..
 
 
 def _struct_in(data: bytes, start: int, stop: int) -> Any:
-    """The message of a struct array; None for every other field."""
+    """Return the parsed message if it is a struct array, else None."""
     try:
         found = walk.once(data, start, stop)
         is_struct = _STRUCTS in found or _number(found.get(_TYPE)) == DataType.ARRAY_OF_STRUCT
@@ -110,7 +111,7 @@ def _struct_in(data: bytes, start: int, stop: int) -> Any:
 
 
 def decode_field(data: bytes, start: int, stop: int) -> IncomingField:
-    """The `FieldData` message in data[start:stop]."""
+    """Decode the `FieldData` message in data[start:stop]."""
     try:
         return _decode(data, start, stop)
     except walk.UnusualError:
@@ -124,7 +125,7 @@ def decode_field(data: bytes, start: int, stop: int) -> IncomingField:
 
 
 def data_type_of(number: int) -> DataType:
-    """The type of that number on the wire."""
+    """Return the data type for its protobuf enum value."""
     try:
         return DataType(number)
     except ValueError:
@@ -193,7 +194,7 @@ def _expect_delimited(entry: walk.Entry) -> None:
 
 
 def _flags(data: bytes, entry: walk.Entry | None) -> npt.NDArray[np.bool_] | None:
-    """Which rows are not null, where something is said of it."""
+    """Return the validity mask, or None if the message has none."""
     if entry is None:
         return None
     _expect_delimited(entry)
@@ -204,9 +205,10 @@ def _flags(data: bytes, entry: walk.Entry | None) -> npt.NDArray[np.bool_] | Non
 def _members(
     data: bytes, payload: walk.Entry | None, last: int, flags: int
 ) -> tuple[dict[int, walk.Entry], walk.Entry | None]:
-    """The members of a `ScalarField` or `VectorField`, the last of which is `last`, and the one of number `flags`.
+    """Return the members of a `ScalarField` or `VectorField`, and separately its validity member `flags`.
 
-    Later clients repeat there which rows are null; what `FieldData` itself says counts.
+    `last` is the highest supported member number. Newer clients repeat the validity flags here; those of `FieldData`
+    take precedence.
     """
     if payload is None:
         return {}, None
@@ -220,7 +222,7 @@ def _members(
 
 # --- scalars --------------------------------------------------------------------------------------------------------
 def _scalars(data: bytes, members: Mapping[int, walk.Entry], name: str, data_type: DataType) -> tuple[Values, DataType]:
-    """Values as sent and, for arrays, the element type."""
+    """Return the scalar values and, for arrays, the element type."""
     known = list(members.values())
     if not known:
         return _empty(data_type), DataType.NONE
@@ -250,7 +252,7 @@ def _read_bools(data: bytes, start: int, stop: int, data_type: DataType) -> Valu
 
 def _read_integers(data: bytes, start: int, stop: int, data_type: DataType) -> Values:
     values = walk.varints(data, *walk.payload(data, start, stop))
-    # `int_data` is a 32-bit field: like protobuf, take the low half of whatever was sent.
+    # `int_data` is a 32-bit field: like protobuf, keep the low 32 bits of each varint.
     return values if values.dtype == NUMPY_DTYPES[data_type] else _narrow(values.astype(np.int32), data_type)
 
 
@@ -283,12 +285,15 @@ _SCALAR_READERS: Final[Mapping[tuple[DataType, int], Callable[[bytes, int, int, 
     (DataType.TIMESTAMPTZ, _TIMESTAMPTZ): _read_integers,
     (DataType.TIMESTAMPTZ, _STRING): _read_strings,
 }
-"""By type and member of `ScalarField`. Shapes and times sent as text stay string columns for the proxy, which knows the
-collection's time zone."""
+"""Readers by (data type, `ScalarField` member).
+
+Geometries and timestamps sent as text stay string columns; the proxy parses them, because it knows the collection's
+time zone.
+"""
 
 
 def _narrow(values: npt.NDArray[Any], data_type: DataType) -> npt.NDArray[Any]:
-    """Into the type's own width; integers that do not fit are refused."""
+    """Cast integers to the type's width. Raises BadParameterError if one is out of range."""
     kind = np.dtype(NUMPY_DTYPES[data_type])
     if kind == values.dtype:
         return values
@@ -301,7 +306,7 @@ def _narrow(values: npt.NDArray[Any], data_type: DataType) -> npt.NDArray[Any]:
 
 
 def _arrays(message: Any, name: str) -> tuple[Values, DataType]:
-    """One `ScalarField` per row into a list column."""
+    """Convert an `ArrayArray`, one `ScalarField` per row, to a list column and its element type."""
     rows = message.data
     kinds = set(map(methodcaller("WhichOneof", "data"), rows)) - {None}
     element_type = data_type_of(message.element_type)
@@ -325,9 +330,10 @@ def _arrays(message: Any, name: str) -> tuple[Values, DataType]:
 def _with_nulls(
     lengths: npt.NDArray[np.int64], flags: Sequence[Sequence[bool]], name: str
 ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
-    """Elements of each row, null ones among them, and the place of each in the payload, -1 of a null.
+    """Return each row's element count including nulls, and each element's payload offset (-1 for a null).
 
-    `lengths`: how many each row's payload has, which may leave out the null ones or not. A row without flags has none.
+    `lengths` are the element counts of the rows' payloads, which may or may not omit the nulls. A row without flags has
+    no nulls.
     """
     told = np.fromiter(map(len, flags), np.int64, len(flags))
     counts = np.where(told > 0, told, lengths)
@@ -358,7 +364,7 @@ def _elements(elements: chain[Any], count: int, element_type: DataType) -> pa.Ar
 
 # --- vectors --------------------------------------------------------------------------------------------------------
 def _vectors(data: bytes, members: Mapping[int, walk.Entry], name: str, data_type: DataType) -> tuple[Values, int]:
-    """Rows as sent, and the dimension the client named."""
+    """Return the vector rows and the dimension that the client sent."""
     dimension = _number(members.get(_DIMENSION))
     known = [entry for number, entry in members.items() if number != _DIMENSION]
     if not known:
@@ -422,14 +428,14 @@ def _no_vectors(data_type: DataType, dimension: int) -> Values:
 
 
 def _from_floats(floats: npt.NDArray[Any], name: str, data_type: DataType) -> npt.NDArray[Any]:
-    """Half-width vectors may be sent as float32; the server rounds them."""
+    """Round float32 input to the field's type. Clients may send float16 and bfloat16 vectors as float32."""
     if data_type in (DataType.FLOAT_VECTOR, DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR):
-        return as_stored(floats, data_type)  # the proxy refuses what has become infinite
+        return as_stored(floats, data_type)  # the proxy rejects values that overflowed to infinity
     raise BadParameterError(f"the data of field {name} is not of its type {data_type.label}")
 
 
 def _width(data_type: DataType, dimension: int) -> int:
-    """Array width of one vector."""
+    """Return the number of array items per vector."""
     if not 0 <= dimension <= _DIMENSION_MAX:
         raise RequestError(f"invalid dimension: {dimension}")
     return dimension // 8 if data_type is DataType.BINARY_VECTOR else dimension
@@ -448,7 +454,7 @@ def _dense(flat: npt.NDArray[Any], dimension: int, name: str, data_type: DataTyp
 
 # --- nulls ----------------------------------------------------------------------------------------------------------
 def _full_length(values: Values, valid: npt.NDArray[np.bool_] | None, name: str) -> Column:
-    """A column with one entry per flag, whether the payload held all rows or the valid ones only."""
+    """Return a column with one entry per validity flag, whether the payload had all rows or only non-null ones."""
     if valid is None or len(values) == len(valid):
         return Column(values, valid)
     if len(values) != int(valid.sum()):
@@ -463,7 +469,7 @@ def _full_length(values: Values, valid: npt.NDArray[np.bool_] | None, name: str)
 
 
 def spread(values: pa.Array, valid: npt.NDArray[np.bool_]) -> pa.Array:
-    """An Arrow column of strings, bytes or lists with an empty value put wherever `valid` is False."""
+    """Expand an Arrow column of strings, bytes or lists with an empty value wherever `valid` is False."""
     offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8) if len(values) else None
     kept = np.concatenate(([0], np.cumsum(valid)))
     full = pa.array(np.zeros(len(valid) + 1, np.int64) if offsets is None else offsets[kept])

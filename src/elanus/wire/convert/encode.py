@@ -1,6 +1,6 @@
-"""Reply values into response bytes, for all calls but writes and reads.
+"""Encodes replies as response bytes, for all calls except writes and reads.
 
-Each response carries an explicit empty `Status`, which is success.
+Each response carries an explicit empty `Status`, which means success.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 
 SERVER_VERSION: Final = "2.6.18"
-"""The Milvus release whose behaviour this server has; SDKs read it from Connect."""
+"""The Milvus release that this server is compatible with. SDKs read it from Connect."""
 SEGMENT_LEVEL: Final = 2
 _HEALTHY: Final = 1
 _DEPLOY_MODE: Final = "STANDALONE"
@@ -41,7 +41,7 @@ _PARTS: Final[Mapping[str, tuple[str, ...]]] = {
     "datanode": (),
     "querynode": (),
 }
-"""What a server of Milvus consists of, and whom each part calls. Attu draws it, and does without no part."""
+"""Milvus's components and the components that each calls. Attu draws this topology and needs all of them."""
 _HARDWARE: Final = {
     "ip": "",
     **dict.fromkeys(("cpu_core_count", "cpu_core_usage", "memory", "memory_usage", "disk", "disk_usage"), 0),
@@ -49,19 +49,19 @@ _HARDWARE: Final = {
 
 
 def _serialized(message: Any) -> bytes:
-    """The message with its status present."""
+    """Serialize the message with an explicit success status."""
     message.status.SetInParent()
     data: bytes = message.SerializeToString()
     return data
 
 
 def success() -> bytes:
-    """A `Status` of success: all defaults."""
+    """Return a serialized success `Status`, which has only default values."""
     return b""
 
 
 def success_alone() -> bytes:
-    """Of a response that holds a status and nothing else. Some clients take one without it for a fault."""
+    """Return a response with only a success status. Some clients treat a missing status as an error."""
     return writer.chunk(1, success())
 
 
@@ -70,7 +70,7 @@ def truth(value: bool) -> bytes:
 
 
 def statistics(response_name: str, row_count: int) -> bytes:
-    """GetCollectionStatistics and GetPartitionStatistics."""
+    """Encode a GetCollectionStatistics or GetPartitionStatistics response."""
     message = getattr(messages(), response_name)()
     set_pairs(message.stats, {"row_count": str(row_count)})
     return _serialized(message)
@@ -103,7 +103,7 @@ def description(reply: CollectionReply) -> bytes:
 
 
 def descriptions(replies: Sequence[CollectionReply | Any]) -> bytes:
-    """Each item a description, or the `Status` of its failure."""
+    """Encode a BatchDescribeCollection response. Each reply is a description or an error `Status`."""
     message = messages().BatchDescribeCollectionResponse()
     for reply in replies:
         target = message.responses.add()
@@ -115,7 +115,7 @@ def descriptions(replies: Sequence[CollectionReply | Any]) -> bytes:
 
 
 def collections(replies: Sequence[CollectionReply], only_loaded: bool) -> bytes:
-    """ShowCollections; load progress is told only where loaded collections were asked for."""
+    """Encode a ShowCollections response. It has load progress only if loaded collections were requested."""
     message = messages().ShowCollectionsResponse(
         collection_names=[reply.name for reply in replies],
         collection_ids=[reply.collection_id for reply in replies],
@@ -185,7 +185,7 @@ def database(reply: DatabaseReply) -> bytes:
 
 # --- indexes --------------------------------------------------------------------------------------------------------
 def indexes(response_name: str, replies: Sequence[IndexReply]) -> bytes:
-    """DescribeIndex and GetIndexStatistics."""
+    """Encode a DescribeIndex or GetIndexStatistics response."""
     message = getattr(messages(), response_name)()
     for reply in replies:
         target = message.index_descriptions.add(
@@ -230,7 +230,7 @@ def flush_state(is_flushed: bool) -> bytes:
 
 
 def flushed_all(replies: Sequence[tuple[str, Sequence[FlushedCollection]]]) -> bytes:
-    """FlushAll: by database, what each of its collections answered."""
+    """Encode a FlushAll response from each database's flushed collections."""
     message = messages().FlushAllResponse()
     for database_name, flushes in replies:
         result = message.flush_results.add(db_name=database_name)
@@ -275,7 +275,7 @@ def compaction_plans(reply: CompactionState) -> bytes:
 
 
 def persistent_segments(replies: Iterable[SegmentInfo]) -> bytes:
-    """Sealed and flushed segments."""
+    """Encode a GetPersistentSegmentInfo response, which omits growing segments."""
     message = messages().GetPersistentSegmentInfoResponse()
     for reply in replies:
         if reply.state is not SegmentStatus.GROWING:
@@ -342,14 +342,16 @@ def component_states() -> bytes:
 
 
 def metrics(sizes: Sequence[StoredSize] | None) -> bytes:
-    """GetMetrics: a document in Milvus's shape, about what counts against quotas or about the server."""
+    """Encode a GetMetrics response in Milvus's JSON format: quota metrics, or system info if `sizes` is None."""
     document = _system_info() if sizes is None else _quota_metrics(sizes)
     return _serialized(messages().GetMetricsResponse(response=json.dumps(document)))
 
 
 def _system_info() -> dict[str, Any]:
-    """One part of each kind, as a server of Milvus in one process has them: how many there are here, and what machines
-    they are on, other nodes would have to be asked."""
+    """Describe one component of each kind, like a standalone Milvus.
+
+    Reporting the real nodes and their hardware would require calls to the other nodes.
+    """
     system = {"build_version": SERVER_VERSION, "deploy_mode": _DEPLOY_MODE}
     numbers = {role: number for number, role in enumerate(_PARTS, 1)}
     parts = [
@@ -374,7 +376,7 @@ def _system_info() -> dict[str, Any]:
 
 
 def _quota_metrics(sizes: Sequence[StoredSize]) -> dict[str, Any]:
-    """By ids. No quota here goes by the load of single nodes, so nothing is said of them."""
+    """Return stored sizes by collection and partition id. Node metrics are empty, as no quota depends on them."""
     partitions = {size.collection_id: size.partitions for size in sizes}
     collections = {number: sum(stored.values()) for number, stored in partitions.items()}
     stored = {

@@ -1,8 +1,8 @@
-"""The buckets of a search as response bytes: `agg_buckets` and `agg_topks` of `SearchResultData`.
+"""Encodes the buckets of a search aggregation: `agg_buckets` and `agg_topks` of `SearchResultData`.
 
-Buckets hold hits and further buckets, thousands of small messages. They are written a column at a time and level by
-level, the innermost one first, each as rows of bytes (`pack`), with no loop over rows. A message is a list of parts,
-which are copied when all of a level are there.
+Buckets contain hits and sub-buckets, which makes thousands of small messages. They are encoded column by column and
+level by level, innermost first, as rows of bytes (`wire.proto.writer`), with no loop over rows. A message is a list of
+parts, which are copied only once their level is complete.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ def _members(integer: int, truth: int, text: int, single: int, double: int) -> M
 
 
 _SINGLE_MEMBER: Final = 5
-"""The only member of four bytes; other floating-point numbers have eight."""
+"""The only 32-bit float member; the other floating-point members are doubles."""
 _KEY_MEMBERS: Final = _members(3, 5, 4, 0, 0)
 _METRIC_MEMBERS: Final = _members(1, 4, 3, 2, 2)
 _FIELD_MEMBERS: Final = {**_members(3, 4, 7, _SINGLE_MEMBER, 6), DataType.JSON: 8}
 _DELIMITED, _FOUR_BYTES, _EIGHT_BYTES = 2, 5, 1
-"""Wire types."""
+"""Protobuf wire types."""
 _Parts: TypeAlias = list[writer.RowPart]
-"""What stands side by side in each row."""
+"""The parts that are concatenated to form each row."""
 
 
 def encode_buckets(levels: Sequence[BucketsReply]) -> list[writer.Part]:
-    """The fields of the result."""
+    """Return the encoded `agg_buckets` and `agg_topks` fields."""
     below: list[writer.ByteRows] = []
     for place, level in reversed(list(enumerate(levels))):
         parts = [part for one in level.keys for part in _named(one, _KEY, _KEY_MEMBERS)]
@@ -64,7 +64,7 @@ def encode_buckets(levels: Sequence[BucketsReply]) -> list[writer.Part]:
 
 
 def _together(rows: writer.ByteRows, counts: writer.Lengths) -> writer.ByteRows:
-    """The rows of each owner as one."""
+    """Merge each run of `counts` consecutive rows into one row."""
     return rows[0], writer.group_lengths(rows[1], np.concatenate((np.zeros(1, np.int64), np.cumsum(counts))))
 
 
@@ -76,19 +76,19 @@ def _hits(level: BucketsReply) -> _Parts:
 
 
 def _named(one: OutgoingField, number: int, members: Mapping[DataType, int]) -> _Parts:
-    """A message of a field's id, its name and its value."""
+    """Encode a message with a field's id, name and value for each row."""
     head = writer.integer(1, one.field.field_id) + writer.text(2, one.field.name)
     return _message(number, [head, *_values(one, members)])
 
 
 def _metric(one: OutgoingField) -> _Parts:
-    """An entry of a dictionary by aliases."""
+    """Encode an entry of the metrics map, keyed by alias, for each row."""
     alias = writer.chunk(1, one.field.name.encode())
     return _message(_METRICS, [alias, *_message(2, _values(one, _METRIC_MEMBERS))])
 
 
 def _message(number: int, parts: _Parts) -> _Parts:
-    """A delimited field of each row, whose content is these parts, at least one; nothing is copied yet."""
+    """Wrap one or more parts in a length-delimited field of each row, without copying."""
     tag, size = writer.varint(number << 3 | _DELIMITED), writer.size_beside(parts)
     if isinstance(size, int):
         return [tag + writer.varint(size), *parts]
@@ -96,7 +96,7 @@ def _message(number: int, parts: _Parts) -> _Parts:
 
 
 def _values(one: OutgoingField, members: Mapping[DataType, int]) -> _Parts:
-    """The member that holds each value; nothing for NULL."""
+    """Encode each value as the member for its type. NULL is omitted."""
     kind, column = one.field.data_type, one.column
     number = members.get(kind, 0)
     if not number:
@@ -124,7 +124,7 @@ def _texts(values: pa.Array) -> writer.ByteRows:
 
 
 def _numbers(number: int, values: np.ndarray) -> _Parts:
-    """Varint fields; 0 is written, too, as it is a value."""
+    """Encode a varint field for each row. Zero is written too, because it is a value."""
     return [writer.varint(number << 3), writer.even_varint_rows(values)]
 
 

@@ -1,4 +1,4 @@
-"""Replies to writes and reads as response bytes, put together by hand around the column payloads."""
+"""Encodes the replies to writes and reads, assembling the bytes directly around the column payloads."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _ONE_BYTE_NUMBERS: Final = 1 << 7
 
 
 def mutation(reply: MutationReply) -> bytes:
-    """`MutationResult` of an insert, upsert or delete; the success index has the rows that were written.
+    """Encode the `MutationResult` of an insert, upsert or delete. The success index lists the rows written.
 
-    `IDs` is always there, and empty for deletes: clients read members of it, and pymilvus returns the keys instead of
-    the count where there are any.
+    `IDs` is always present, because clients read its members. It is empty for deletes, because pymilvus would otherwise
+    return the keys instead of the count.
     """
     keys = b"" if reply.keys is None or not len(reply.keys) else encode_keys(reply.keys)
     parts = [_SUCCESS, writer.chunk(2, keys)]
@@ -39,7 +39,7 @@ def mutation(reply: MutationReply) -> bytes:
 
 
 def search(reply: SearchReply) -> bytes:
-    """`SearchResults`: hits of all queries flat, cut by `topks`."""
+    """Encode `SearchResults`: the hits of all queries in flat arrays, delimited by `topks`."""
     counts = reply.counts
     inner: list[writer.Part] = [
         writer.integer(1, len(counts)),
@@ -54,7 +54,7 @@ def search(reply: SearchReply) -> bytes:
         inner.append(writer.chunk(6, writer.packed_varints(counts)))
     inner += [writer.chunk(7, name.encode()) for name in reply.output_fields]
     for one in reply.groups:
-        # One field has a place of its own, which older clients know.
+        # A single group-by field uses the original protobuf field, which older clients know.
         inner += writer.wrap(8 if len(reply.groups) == 1 else 17, encode_field(one.field, one.column))
     inner.append(writer.integer(9, reply.searched_row_count))
     if reply.iterator_token:
@@ -80,7 +80,7 @@ def _highlights(found: FieldHighlights) -> bytes:
 
 
 def query(reply: QueryReply) -> bytes:
-    """`QueryResults`."""
+    """Encode `QueryResults`."""
     parts: list[writer.Part] = [_SUCCESS]
     for field in encode_fields(reply.fields):
         parts += writer.wrap(2, field)
@@ -94,7 +94,7 @@ def query(reply: QueryReply) -> bytes:
 
 
 def row_numbers(count: int) -> bytes:
-    """The row numbers 0 to count - 1 as packed varints: a prefix of one constant, in all but huge requests."""
+    """Return 0 to count - 1 as packed varints. Except for huge counts, this is a prefix of a cached constant."""
     if count > _CACHED_ROW_NUMBERS:
         return writer.packed_varints(np.arange(count))
     return _first_row_numbers()[: count + max(0, count - _ONE_BYTE_NUMBERS)]

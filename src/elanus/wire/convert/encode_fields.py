@@ -27,9 +27,9 @@ from elanus.wire.proto import writer
 from elanus.wire.proto.messages import messages
 
 _VECTORISED_FROM: Final = 512
-"""Rows of strings or documents from which NumPy beats protobuf's list of objects."""
+"""Number of string or JSON rows from which NumPy is faster than protobuf."""
 _ARRAYS_VECTORISED_FROM: Final = 64
-"""Rows of arrays from which NumPy beats protobuf's messages, one per row."""
+"""Number of array rows from which NumPy is faster than protobuf, which needs a message per row."""
 _SCALARS, _VECTORS, _VALID, _STRUCTS = 3, 4, 7, 8
 _VECTOR_ARRAY = 8
 _SCALAR_MEMBERS: Final = {
@@ -57,12 +57,14 @@ _BYTE_VECTOR_MEMBERS: Final = {
 _FIXED: Final = {DataType.FLOAT: "<f4", DataType.DOUBLE: "<f8"}
 _FLOAT_VECTOR, _SPARSE = 2, 6
 _SCALAR_FLAGS, _VECTOR_FLAGS = 17, 9
-"""Members of one row: which of its elements are not null."""
+"""Field numbers of the per-element validity flags within one row."""
 
 
 def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False) -> Iterator[list[writer.Part]]:
-    """The `FieldData` messages of a result: the parts of a struct array become one. `omits_nulls`: of a request to
-    Milvus, which wants the elements of arrays without those that are null."""
+    """Yield the `FieldData` messages of a result, with one message for all sub-fields of a struct array.
+
+    Pass `omits_nulls` for a request to Milvus, which expects array payloads without their null elements.
+    """
     structs: dict[str, list[writer.Part]] = {}
     for one in fields:
         struct = one.field.struct_name
@@ -78,7 +80,7 @@ def encode_fields(fields: Sequence[OutgoingField], *, omits_nulls: bool = False)
 
 
 def encode_field(field: FieldSchema, column: Column, *, omits_nulls: bool = False) -> list[writer.Part]:
-    """One `FieldData` message, in parts."""
+    """Encode one `FieldData` message as a list of buffers."""
     head = writer.integer(1, int(field.data_type)) + writer.text(2, field.name)
     tail = writer.integer(5, field.field_id) + writer.integer(6, int(field.is_dynamic))
     valid = column.valid
@@ -95,7 +97,7 @@ def encode_field(field: FieldSchema, column: Column, *, omits_nulls: bool = Fals
 
 
 def encode_keys(keys: Column) -> bytes:
-    """An `IDs` message; empty for no keys."""
+    """Encode an `IDs` message, which is empty if there are no keys."""
     values = keys.values
     if not len(values):
         return b""
@@ -105,9 +107,9 @@ def encode_keys(keys: Column) -> bytes:
 
 
 def encode_element_indices(number: int, places: Column) -> bytes:
-    """A repeated `ElementIndices` field of that number, from lists of integers."""
+    """Encode lists of element offsets as the repeated `ElementIndices` field `number`."""
     if isinstance(places.values, np.ndarray):
-        raise InvariantError("places of elements are not lists")
+        raise InvariantError("element offsets are not lists")
     offsets = np.asarray(places.values.offsets)
     flat = np.asarray(places.values.values)[offsets[0] : offsets[-1]]
     content, lengths = writer.packed_varint_rows(flat)
@@ -119,7 +121,7 @@ def encode_element_indices(number: int, places: Column) -> bytes:
 
 # --- scalars --------------------------------------------------------------------------------------------------------
 def _scalars(field: FieldSchema, values: Values, omits_nulls: bool) -> list[writer.Part]:
-    """A `ScalarField` message."""
+    """Encode a `ScalarField` message."""
     kind = field.data_type
     member = _SCALAR_MEMBERS.get(kind)
     if member is None:
@@ -135,7 +137,7 @@ def _scalars(field: FieldSchema, values: Values, omits_nulls: bool) -> list[writ
 
 
 def _strings(values: pa.Array) -> bytes:
-    """The content of a `StringArray`, `BytesArray` or like message: repeated field 1."""
+    """Encode the content of a `StringArray`, `BytesArray` or similar message: repeated field 1."""
     if len(values) < _VECTORISED_FROM:
         binary = values if pa.types.is_large_binary(values.type) else values.view(pa.large_binary())
         serialized: bytes = messages().BytesArray(data=binary.to_pylist()).SerializeToString()
@@ -145,7 +147,7 @@ def _strings(values: pa.Array) -> bytes:
 
 
 def row_bytes(values: pa.Array) -> tuple[writer.Lengths, npt.NDArray[np.uint8]]:
-    """Byte length of each row of a string or bytes column, and all its bytes."""
+    """Return the byte length of each row of a string or bytes column, and its data buffer."""
     if not len(values):
         return np.empty(0, np.int64), np.empty(0, np.uint8)
     _, offset_buffer, data_buffer = values.buffers()
@@ -156,14 +158,14 @@ def row_bytes(values: pa.Array) -> tuple[writer.Lengths, npt.NDArray[np.uint8]]:
 
 
 def _iso_texts(values: npt.NDArray[Any]) -> pa.Array:
-    """Microseconds since 1970 as UTC times: 2025-01-31T12:00:00.5Z, without trailing zeros."""
+    """Format Unix microseconds as UTC without trailing zeros, such as 2025-01-31T12:00:00.5Z."""
     texts = np.datetime_as_string(values.astype(np.int64).view("M8[us]"), unit="us")
     trimmed = np.strings.add(np.strings.rstrip(np.strings.rstrip(texts, "0"), "."), "Z")
     return pa.array(trimmed, pa.large_string())
 
 
 def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> bytes:
-    """An `ArrayArray` message: one `ScalarField` per row, which says where it has nulls if any row has some."""
+    """Encode an `ArrayArray`: one `ScalarField` per row, with validity flags if any element is null."""
     found = values.flatten()
     elements, is_given = filled(found), given(found)
     if len(values) < _ARRAYS_VECTORISED_FROM and is_given is None:
@@ -190,7 +192,7 @@ def _arrays(values: pa.Array, element_type: DataType, omits_nulls: bool) -> byte
 
 
 def _packed_elements(elements: pa.Array, element_type: DataType) -> tuple[npt.NDArray[np.uint8], writer.Lengths]:
-    """Packed bytes of all elements and the bytes of each."""
+    """Return the packed bytes of all elements and the encoded size of each."""
     numbers = elements.to_numpy(zero_copy_only=False)
     if element_type in _FIXED:
         kind = np.dtype(_FIXED[element_type])
@@ -207,7 +209,7 @@ def _only_valid(column: Column) -> Values:
 
 
 def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
-    """A `VectorArray` message: one `VectorField` per row, which says where it has nulls if any row has some."""
+    """Encode a `VectorArray`: one `VectorField` per row, with validity flags if any vector is null."""
     lengths, data = row_bytes(values)
     width = vector_bytes(field)
     vectors = element_vectors(field, data)
@@ -231,7 +233,7 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> bytes:
 
 
 def _vectors(field: FieldSchema, values: Values) -> list[writer.Part]:
-    """A `VectorField` message."""
+    """Encode a `VectorField` message."""
     kind = field.data_type
     if kind is DataType.SPARSE_FLOAT_VECTOR:
         _, data = row_bytes(values)

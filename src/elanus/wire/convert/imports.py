@@ -1,4 +1,4 @@
-"""Imports of files, on the wire."""
+"""Decodes and encodes the bulk import calls."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STATES: Final = {
 
 
 def files(data: bytes, database: str) -> ImportRequest:
-    """All files of a request are one group here."""
+    """Decode an Import request. All of its files form one group."""
     message = parse("ImportRequest", data)
     return ImportRequest(
         database=message.db_name or database,
@@ -31,12 +31,12 @@ def files(data: bytes, database: str) -> ImportRequest:
 
 
 def job(data: bytes, database: str) -> ImportJobsRequest:
-    """GetImportState."""
+    """Decode a GetImportState request."""
     return ImportJobsRequest(database=database, job_id=parse("GetImportStateRequest", data).task)
 
 
 def jobs(data: bytes, database: str) -> ImportJobsRequest:
-    """ListImportTasks."""
+    """Decode a ListImportTasks request."""
     message = parse("ListImportTasksRequest", data)
     return ImportJobsRequest(
         database=message.db_name or database, collection=message.collection_name, limit=max(0, message.limit)

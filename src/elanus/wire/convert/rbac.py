@@ -1,4 +1,4 @@
-"""Messages about access control: requests into the changes of `access`, and a policy into responses."""
+"""Decodes RBAC requests into the policy changes of `access`, and encodes responses from a policy."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def dropped_role(data: bytes, database: str) -> DropRole:
 
 
 def role(data: bytes, database: str) -> tuple[str, bool]:
-    """The name, empty for all, and whether to say who has it."""
+    """Return the role name (empty: all roles) and whether to include each role's users."""
     message = parse("SelectRoleRequest", data)
     return message.role.name, message.include_user_info
 
@@ -100,7 +100,7 @@ def user_names(policy: Policy) -> bytes:
 
 
 def users(request: UserRequest, policy: Policy) -> bytes:
-    """None where the name is nobody's."""
+    """Encode a SelectUser response. It has no results for an unknown user."""
     message = messages().SelectUserResponse()
     for one in sorted(policy.users, key=lambda one: one.name):
         if request.user in ("", one.name):
@@ -110,7 +110,7 @@ def users(request: UserRequest, policy: Policy) -> bytes:
 
 
 def roles(request: tuple[str, bool], policy: Policy) -> bytes:
-    """None where there is no such role."""
+    """Encode a SelectRole response. It has no results for an unknown role."""
     wanted, with_users = request
     message = messages().SelectRoleResponse()
     for one in sorted(policy.roles, key=lambda one: one.name):
@@ -155,7 +155,7 @@ def changed_wide_grant(data: bytes, database: str) -> ChangeWideGrant:
 
 
 def granted_by(request: ChangeGrant | ChangeWideGrant, user: str) -> ChangeGrant | ChangeWideGrant:
-    """The grant as this user's, whoever the request says."""
+    """Return the request with `user` as its grantor, whatever the client sent."""
     if isinstance(request, ChangeWideGrant):
         return msgspec.structs.replace(request, grantor=user)
     return msgspec.structs.replace(request, grant=msgspec.structs.replace(request.grant, grantor=user))
@@ -174,7 +174,7 @@ def grant_question(data: bytes, database: str) -> GrantQuestion:
 
 
 async def find_grants(frontend: Frontend, question: GrantQuestion) -> tuple[Grant, ...]:
-    """Those of a role that there is."""
+    """Return the matching grants of a role, which must exist."""
     return found_grants(await frontend.policy(), question)
 
 
@@ -218,7 +218,7 @@ def _fill_group(entity: Any, name: str, privileges: Sequence[str]) -> None:
 
 
 def groups(policy: Policy) -> bytes:
-    """Custom ones, and those built-in ones that are of one level."""
+    """Encode the custom privilege groups and the built-in cluster, database and collection groups."""
     message = messages().ListPrivilegeGroupsResponse()
     for group in policy.groups:
         _fill_group(message.privilege_groups.add(), group.name, group.privileges)
@@ -264,8 +264,10 @@ def restore(data: bytes, database: str) -> RestorePolicy:
 
 # --- responses ------------------------------------------------------------------------------------------------------
 def refused(number: int, error_code: int, request: Any, error: ElanusError) -> bytes:
-    """What is wrong with a request has the call's own `error_code`, the deprecated one. `number`: of the status in the
-    response."""
+    """Encode an RBAC error. An invalid request gets this call's own deprecated `error_code`.
+
+    `number` is the field number of the status in the response.
+    """
     status = status_of(error)
     if error.action is Action.FIX_REQUEST:
         status.error_code = error_code

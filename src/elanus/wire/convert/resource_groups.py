@@ -1,4 +1,4 @@
-"""Calls about resource groups and replicas: request bytes to values, replies to bytes."""
+"""Decodes and encodes the resource group and replica calls."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def update(data: bytes, database: str) -> UpdateResourceGroupsRequest:
 
 
 def one(request_name: str, data: bytes, database: str) -> ResourceGroupRequest:
-    """To drop or to describe."""
+    """Decode a DropResourceGroup or DescribeResourceGroup request."""
     return ResourceGroupRequest(parse(request_name, data).resource_group)
 
 
@@ -101,7 +101,7 @@ def description(reply: ResourceGroupReply) -> bytes:
 
 
 def _host_of(address: str) -> str:
-    """A node behind a Unix socket is on this machine."""
+    """Return the host of an address; "localhost" for a Unix socket."""
     return "localhost" if address.startswith("unix:") else address.rpartition(":")[0]
 
 
@@ -122,7 +122,7 @@ def replicas(replies: Sequence[ReplicaReply]) -> bytes:
 
 
 def _serialized(message: Any) -> bytes:
-    """The message with its status present."""
+    """Serialize the message with an explicit success status."""
     message.status.SetInParent()
     data: bytes = message.SerializeToString()
     return data

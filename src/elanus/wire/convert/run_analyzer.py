@@ -1,7 +1,7 @@
-"""RunAnalyzer: texts as an analyzer takes them apart, for whoever chooses or checks one.
+"""The RunAnalyzer call, which shows how an analyzer tokenizes texts.
 
-The handler finds the analyzers, those of a field or one that is described in the request; the encoder makes the terms,
-since that is all the work there is, and weighed like other answers (`wire.calls`).
+The handler resolves the analyzers, from a field or from the request's parameters. The encoder tokenizes, since that is
+the expensive step and encoding is offloaded by cost (`wire.dispatch`).
 """
 
 from __future__ import annotations
@@ -26,12 +26,14 @@ from elanus.wire.proto.messages import messages
 from elanus.wire.proto.parse import parse
 
 ANALYZED_BYTES_MAX: Final = 4 * MIB
-"""Of all texts of a call: every token becomes a message of its own."""
+"""Limit on the total text size of a call, because every token becomes its own message."""
 
 
 class AnalyzeRequest(CollectionRequest, frozen=True, kw_only=True):
-    """`parameters` describe an analyzer, unless `collection` and `field` name one. `names`: which of a field's several
-    analyzers takes each text, or all."""
+    """A RunAnalyzer request. `parameters` define the analyzer, unless `collection` and `field` select one.
+
+    For a multi-analyzer field, `names` has one analyzer name per text, or one for all.
+    """
 
     texts: tuple[bytes, ...]
     parameters: str = ""
@@ -43,20 +45,20 @@ class AnalyzeRequest(CollectionRequest, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Analysis:
-    """Texts with the analyzer of each. `tokens` are there already where an analyzer waits for another server."""
+    """Texts and the analyzer of each. `tokens` is precomputed if an analyzer calls a remote tokenizer."""
 
     texts: tuple[bytes, ...]
     analyzers: tuple[Analyzer, ...]
     tokens: tuple[Tokens, ...] = ()
 
     async def awaited(self) -> Analysis:
-        """With all that is to be waited for."""
+        """Return this analysis with `tokens` filled in if any analyzer blocks on a remote tokenizer."""
         if not any(analyzer.waits for analyzer in self.analyzers):
             return self
         return replace(self, tokens=await run_waiting(lambda: tuple(self.each())))
 
     def each(self) -> Iterable[Tokens]:
-        """The tokens of each text."""
+        """Return the tokens of each text."""
         if self.tokens:
             return self.tokens
         pairs = zip(self.texts, self.analyzers, strict=True)
@@ -64,7 +66,7 @@ class Analysis:
 
     @property
     def size_bytes(self) -> int:
-        """Of all texts."""
+        """Total size of the texts."""
         return sum(map(len, self.texts))
 
 
@@ -83,7 +85,7 @@ def request(data: bytes, database: str) -> AnalyzeRequest:
 
 
 async def analysis(frontend: Frontend, asked: AnalyzeRequest) -> Analysis:
-    """The analyzers that the request means."""
+    """Validate the request and resolve its analyzers."""
     found = Analysis(asked.texts, ())
     if found.size_bytes > ANALYZED_BYTES_MAX:
         raise BadParameterError(
@@ -106,7 +108,7 @@ async def analysis(frontend: Frontend, asked: AnalyzeRequest) -> Analysis:
 
 
 def _analyzers(field: FieldSchema, asked: AnalyzeRequest) -> tuple[Analyzer, ...]:
-    """The analyzer of each text."""
+    """Return the field's analyzer for each text."""
     text_count, name_count = len(asked.texts), len(asked.names)
     if not is_analyzed(field):
         raise RequestError(
@@ -128,7 +130,7 @@ def _analyzers(field: FieldSchema, asked: AnalyzeRequest) -> tuple[Analyzer, ...
 
 
 def results(asked: AnalyzeRequest, found: Analysis) -> bytes:
-    """The response: the tokens of each text."""
+    """Tokenize the texts and encode the response."""
     response = messages().RunAnalyzerResponse()
     response.status.SetInParent()
     for tokens in found.each():

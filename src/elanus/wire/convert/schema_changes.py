@@ -1,6 +1,6 @@
-"""Requests that change the schema of a collection, into values.
+"""Decodes requests that change a collection's schema.
 
-Milvus has one call for most of them, which adds or drops something.
+Milvus uses one call, AlterCollectionSchema, for most additions and drops.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Changes: TypeAlias = AddFieldRequest | ChangeFunctionRequest | ChangeSchemaReque
 
 
 def changed(data: bytes, database: str) -> Changes:
-    """An `AlterCollectionSchemaRequest`."""
+    """Decode an `AlterCollectionSchemaRequest`."""
     message = parse("AlterCollectionSchemaRequest", data)
     where = {
         "database": message.db_name or database,
@@ -74,7 +74,7 @@ def _dropped(message: Any, where: dict[str, Any]) -> Changes:
 
 
 def struct_added(data: bytes, database: str) -> ChangeSchemaRequest:
-    """An `AddCollectionStructFieldRequest`."""
+    """Decode an `AddCollectionStructFieldRequest`."""
     message = parse("AddCollectionStructFieldRequest", data)
     struct = message.struct_array_field_schema
     return ChangeSchemaRequest(
@@ -86,7 +86,7 @@ def struct_added(data: bytes, database: str) -> ChangeSchemaRequest:
 
 
 async def change(frontend: Frontend, request: Changes) -> None:
-    """Have it done by the call of its kind."""
+    """Pass the change to the matching `Frontend` method."""
     if isinstance(request, AddFieldRequest):
         await frontend.add_field(request)
     elif isinstance(request, ChangeFunctionRequest):

@@ -1,4 +1,4 @@
-"""Collection schemas and key-value pairs between protobuf and values."""
+"""Converts collection schemas and key-value pairs between protobuf messages and model values."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ _MEMBER_LABELS: Final = {
 
 
 def pairs(message: Iterable[Any]) -> dict[str, str]:
-    """`KeyValuePair`s as a dictionary; a later pair wins."""
+    """Convert `KeyValuePair`s to a dictionary. The last pair with a key wins."""
     return {pair.key: pair.value for pair in message}
 
 
 def flat_params(message: Iterable[Any]) -> dict[str, str]:
-    """Those of an index, flattened."""
+    """Convert index parameters to a flat dictionary."""
     return flattened(pairs(message))
 
 
@@ -60,9 +60,9 @@ def set_pairs(target: Any, values: Mapping[str, str]) -> None:
         target.add(key=key, value=value)
 
 
-# --- into values ----------------------------------------------------------------------------------------------------
+# --- decoding -------------------------------------------------------------------------------------------------------
 def decode_schema(data: bytes) -> CollectionSchema:
-    """The serialized `CollectionSchema` of a create call: field ids are not taken over."""
+    """Decode the serialized `CollectionSchema` of a create call, ignoring the client's field ids."""
     try:
         message = parse("CollectionSchema", data)
     except DecodeError as error:
@@ -79,7 +79,7 @@ def decode_schema(data: bytes) -> CollectionSchema:
 
 
 def decode_function(message: Any) -> FunctionSchema:
-    """One `FunctionSchema` as a client sends it."""
+    """Decode a `FunctionSchema` message."""
     return FunctionSchema(
         function_id=0,
         name=message.name,
@@ -92,7 +92,7 @@ def decode_function(message: Any) -> FunctionSchema:
 
 
 def decode_added_field(data: bytes) -> FieldSchema:
-    """The serialized `FieldSchema` of an add-field call."""
+    """Decode the serialized `FieldSchema` of an add-field call."""
     try:
         return decode_field_schema(parse("FieldSchema", data))
     except DecodeError as error:
@@ -100,7 +100,7 @@ def decode_added_field(data: bytes) -> FieldSchema:
 
 
 def decode_struct(message: Any) -> StructSchema:
-    """One `StructArrayFieldSchema`, without its parts."""
+    """Decode a `StructArrayFieldSchema` without its sub-fields."""
     return StructSchema(
         field_id=0,
         name=message.name,
@@ -111,7 +111,7 @@ def decode_struct(message: Any) -> StructSchema:
 
 
 def decode_parts(message: Any) -> tuple[FieldSchema, ...]:
-    """The parts of a `StructArrayFieldSchema`. Of a row either all or none are there."""
+    """Decode the sub-fields of a `StructArrayFieldSchema`. They are nullable if the struct array is."""
     return tuple(
         msgspec.structs.replace(part, name=f"{message.name}[{part.name}]", nullable=part.nullable or message.nullable)
         for part in map(decode_field_schema, message.fields)
@@ -119,7 +119,7 @@ def decode_parts(message: Any) -> tuple[FieldSchema, ...]:
 
 
 def decode_field_schema(message: Any) -> FieldSchema:
-    """One `FieldSchema` as a client sends it."""
+    """Decode a `FieldSchema` message."""
     data_type = data_type_of(message.data_type)
     return FieldSchema(
         field_id=0,
@@ -148,7 +148,7 @@ def _element_type(number: int) -> DataType:
 
 
 def _default(message: Any, data_type: DataType) -> Any:
-    """The field's default as a plain value; None where there is none."""
+    """Return the field's default as a plain value, or None if it has none."""
     member = message.default_value.WhichOneof("data") if message.HasField("default_value") else None
     if member is None:
         return None
@@ -162,7 +162,7 @@ def _default(message: Any, data_type: DataType) -> Any:
     return getattr(message.default_value, member)
 
 
-# --- into messages --------------------------------------------------------------------------------------------------
+# --- encoding -------------------------------------------------------------------------------------------------------
 def fill_schema(target: Any, schema: CollectionSchema, database: str) -> None:
     """Fill a `CollectionSchema` message as DescribeCollection shows it: without the hidden dynamic field."""
     target.name = schema.name
@@ -197,7 +197,7 @@ def fill_schema(target: Any, schema: CollectionSchema, database: str) -> None:
 
 
 def part_name(field: FieldSchema) -> str:
-    """The name of a struct array's part within it."""
+    """Return a sub-field's name without its struct array's name."""
     return field.part_name
 
 

@@ -1,7 +1,7 @@
-"""Searches that applications send again and again with another vector: all else in them is decoded once.
+"""Cache of decoded search requests that differ only in their query vector.
 
-What stands around the vector is kept by its bytes. The requests made from it share their other values, so nobody may
-change these in place. A search of several vectors, of texts, or by keys is decoded as a whole.
+The cache key is the request's bytes around the vector. Requests built from one entry share all other values, which must
+therefore not be modified. A search with several vectors, with texts or by primary keys is always decoded in full.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from elanus.wire.proto import reader
 
 KEPT_MAX: Final = 1024
 KEPT_BYTES_MAX: Final = 4096
-"""Of what stands around a vector; long lists in filters seldom come twice."""
+"""Size limit of a cached request without its vector. Filters with long lists rarely repeat."""
 _GROUP, _PLACEHOLDER, _VALUE = 6, 1, 3
-"""The way to the vector, by the numbers of the fields."""
+"""The protobuf field numbers on the path to the vector."""
 _PATTERNS: Final = count(1)
 
 
 def search(data: bytes, database: str) -> SearchRequest:
-    """As `decode_data.search`."""
+    """Decode a search like `decode_data.search`, using the cache if possible."""
     start, stop = _vector(data)
     if 0 < len(data) - (stop - start) <= KEPT_BYTES_MAX:
         around = _around(data[:start], stop - start, data[stop:], database)
@@ -41,14 +41,14 @@ def search(data: bytes, database: str) -> SearchRequest:
 
 @dataclass(slots=True)
 class _Around:
-    """What stands around a vector, decoded. Its pattern has a number once it has come again: most never do."""
+    """A decoded request without its vector. It gets a pattern id only when it repeats, which most never do."""
 
     request: SearchRequest
     pattern: int = 0
 
 
 def _vector(data: bytes) -> tuple[int, int]:
-    """Bounds of the only value that is searched; of all where there is no such one."""
+    """Return the byte range of the single query vector, or the whole request's range if there is none."""
     try:
         start, end = reader.place(data, 0, len(data), _GROUP)
         start, stop = reader.place(data, start, end, _PLACEHOLDER)
@@ -60,10 +60,10 @@ def _vector(data: bytes) -> tuple[int, int]:
 
 @lru_cache(maxsize=KEPT_MAX)
 def _around(before: bytes, size_bytes: int, after: bytes, database: str) -> _Around | None:
-    """The request without its vector, which has that size. None where something else than this vector is searched."""
+    """Decode the request with a dummy vector of that size. Return None if that vector is not the actual query."""
     vector = b"\1" * size_bytes
     request = decode_data.search(before + vector + after, database)
-    # Of several groups the last one counts, which must not pass for this one.
+    # If the placeholder group occurs twice, the last one wins and must not be mistaken for this one.
     is_searched = request.ids is None and request.queries.dtype != object and request.queries.tobytes() == vector
     if not is_searched or vector in after:
         return None

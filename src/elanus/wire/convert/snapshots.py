@@ -1,4 +1,4 @@
-"""Snapshots of collections, on the wire: calls of Milvus 3."""
+"""Decodes and encodes the collection snapshot calls of Milvus 3."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _STATES: Final = {
 
 # --- requests -------------------------------------------------------------------------------------------------------
 def _snapshot(message: Any, database: str) -> dict[str, Any]:
-    """Which one a request names."""
+    """Return the database, collection and snapshot name of a request."""
     return {"database": message.db_name or database, "collection": message.collection_name, "name": message.name}
 
 
@@ -51,7 +51,7 @@ def created(data: bytes, database: str) -> CreateSnapshotRequest:
 
 
 def one(request_name: str, data: bytes, database: str) -> SnapshotRequest:
-    """DropSnapshot, DescribeSnapshot."""
+    """Decode a DropSnapshot or DescribeSnapshot request."""
     message = parse(request_name, data)
     return SnapshotRequest(**_snapshot(message, database))
 
@@ -113,7 +113,7 @@ def jobs(data: bytes, database: str) -> RestoreJobsRequest:
 
 
 async def describe(frontend: Frontend, request: SnapshotRequest) -> SnapshotReply:
-    """The one of that name."""
+    """Return the named snapshot. Raises SnapshotNotFoundError if it does not exist."""
     known = CollectionRequest(database=request.database, collection=request.collection)
     found = [reply for reply in await frontend.list_snapshots(known) if reply.name == request.name]
     if not found:
@@ -160,7 +160,7 @@ def begun_external(job_id: int) -> bytes:
 
 
 def begun_export(reply: SnapshotExportReply) -> bytes:
-    """With the address that the first clients of Milvus 3 take from here."""
+    """Encode an ExportSnapshot response, including the metadata URI that early Milvus 3 clients read from it."""
     return _serialized(messages().ExportSnapshotResponse(job_id=reply.job_id, snapshot_metadata_uri=reply.file))
 
 

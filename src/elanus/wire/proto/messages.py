@@ -1,13 +1,12 @@
-"""Milvus's protobuf messages, taken from the installed `pymilvus` without importing it.
+"""Milvus's protobuf messages, loaded from the installed `pymilvus` without importing it.
 
 `import pymilvus` costs 0.3 s and 100 MB, and the default descriptor pool holds each message name only once per process.
-So the generated `*_pb2.py` files of whichever pymilvus is installed are read as text, the serialized descriptors in
-them are lifted out of their syntax trees, and message classes are made in a pool of our own. A pymilvus imported
-beside the server in one process, of the same version or another, is not disturbed. What an older one lacks is added
-(`later_messages`).
+So we parse the generated `*_pb2.py` files of the installed pymilvus, extract the serialized descriptors from their
+syntax trees, and build the message classes in a private pool. This does not interfere with a pymilvus of any version
+that is imported in the same process. Definitions that an older pymilvus lacks are added (`milvus3_messages`).
 
-`messages()` is the catalogue; it is built once, at its first call. Its requests hold only the fields that are read here
-(`request_fields`).
+`messages()` returns the registry, which is built on first use. Its request classes have only the fields that this
+server reads (`request_fields`).
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ STATUS: Final = "milvus.proto.common.Status"
 _ROOT_FILE: Final = "milvus.proto"
 _GOOGLE_PREFIX: Final = "google/protobuf/"
 _LOG_PACKAGE: Final = "milvus.proto.msg"
-"""Messages of Milvus's own log, some of which are named as requests are."""
+"""Package of Milvus's internal WAL messages, some of which have the same names as requests."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceMethod:
-    """One call of the service: names of its request and response classes, and whether it streams."""
+    """One RPC of the service: its request and response classes, and whether it streams."""
 
     name: str
     request: Any
@@ -46,9 +45,9 @@ class ServiceMethod:
 
 
 class Messages:
-    """Message classes by short name, where names are unique over Milvus's packages, and the service's methods.
+    """The message classes by unqualified name, and the service's methods.
 
-    `unread` names the fields that requests may hold and the classes lack, by message and number.
+    `unread` maps (message, field number) to the name of each request field that was removed from the classes.
     """
 
     def __init__(
@@ -75,12 +74,12 @@ class Messages:
 
 @cache
 def messages() -> Messages:
-    """The catalogue of the installed pymilvus."""
+    """Return the message registry of the installed pymilvus."""
     return load_messages(_generated_folder())
 
 
 def load_messages(folder: str) -> Messages:
-    """The catalogue of the `*_pb2.py` files in `folder`."""
+    """Build a message registry from the `*_pb2.py` files in `folder`."""
     pool = descriptor_pool.DescriptorPool()
     files = _files(folder, _ROOT_FILE, set())
     unread: dict[tuple[str, int], str] = {}
@@ -121,7 +120,7 @@ def _generated_folder() -> str:
 
 
 def _files(folder: str, name: str, seen: set[str]) -> list[Any]:
-    """The descriptor of a file after those that it imports."""
+    """Return the descriptors of a file and its imports, dependencies first."""
     if name in seen:
         return []
     seen.add(name)
@@ -131,7 +130,7 @@ def _files(folder: str, name: str, seen: set[str]) -> list[Any]:
 
 
 def _leave_out_unread(file: Any) -> dict[tuple[str, int], str]:
-    """Take the fields that are neither read nor harmless out of a file's requests; gives their names."""
+    """Remove the request fields that are neither read nor harmless from a file. Return their names."""
     if file.package == _LOG_PACKAGE:
         return {}
     return {
@@ -143,7 +142,7 @@ def _leave_out_unread(file: Any) -> dict[tuple[str, int], str]:
 
 
 def _narrow(message: Any) -> list[Any]:
-    """Take such fields out of one message's descriptor; gives them."""
+    """Remove such fields from one message's descriptor and return them."""
     kept: list[Any] = []
     left_out: list[Any] = []
     for field in message.field:
@@ -167,7 +166,7 @@ def _google_descriptor(name: str) -> bytes:
 
 
 def _serialized_descriptor(folder: str, name: str) -> bytes:
-    """The argument of the `AddSerializedFile(b'…')` call in the generated file."""
+    """Return the argument of the `AddSerializedFile(b'…')` call in the generated file."""
     path = os.path.join(folder, name.removesuffix(".proto") + "_pb2.py")
     source = SourceFileLoader(name, path).get_data(path)
     for statement in ast.parse(source).body:

@@ -1,11 +1,11 @@
-"""What Milvus 3.0 added to the messages that are read here, for a pymilvus that is older than that.
+"""Milvus 3.0's additions to the messages that this server uses, for older pymilvus versions.
 
-`messages` adds it to the installed definitions where they lack it. So a request means the same whichever pymilvus is
-installed beside the server, and a field that isn't served is refused by its name.
+`messages` adds them to the installed definitions where they are missing. So a request means the same whichever pymilvus
+is installed with the server, and an unsupported field is rejected by name.
 
-A field is written as its number, its type and its name. `repeated` before the type makes a list of it, `map` a
-dictionary with strings for keys. A word and a dot before the name: the field is one of a choice of that name. An enum
-stands as int32, which is the same on the wire.
+A field is written as its number, type and name. `repeated` before the type makes it a list, and `map` a map with string
+keys. A name of the form `group.name` is a member of the oneof `group`. Enums are written as int32, which has the same
+encoding.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ LATER: Final[Mapping[str, str]] = {
     "6 schema.FunctionParamObject value.object_value, 7 bytes value.bytes_value",
     "schema.FunctionParamArray": "1 repeated schema.FunctionParamValue values",
     "schema.FunctionParamObject": "1 map schema.FunctionParamValue fields",
-    # answers
+    # responses
     "schema.SearchResultData": "17 repeated schema.FieldData group_by_field_values, "
     "18 repeated schema.AggBucket agg_buckets, 19 repeated int64 agg_topks",
     "schema.AggBucket": "1 repeated schema.BucketKeyEntry key, 2 int64 count, 3 map schema.MetricValue metrics, "
@@ -84,7 +84,7 @@ LATER: Final[Mapping[str, str]] = {
     "schema.DateArray": "1 repeated int32 data",
     "schema.TimeArray": "1 repeated int64 data",
     "schema.VectorField": "9 repeated bool valid_data",
-    # changes of schemas
+    # schema changes
     "milvus.AlterCollectionSchemaRequest": f"{_COLLECTION}, 5 milvus.AlterCollectionSchemaRequest.Action action",
     "milvus.AlterCollectionSchemaRequest.Action": "1 milvus.AlterCollectionSchemaRequest.AddRequest op.add_request, "
     "2 milvus.AlterCollectionSchemaRequest.DropRequest op.drop_request",
@@ -132,18 +132,18 @@ LATER: Final[Mapping[str, str]] = {
     "3 string target_collection_name, 4 string snapshot_metadata_uri, 5 string external_spec",
     "milvus.RestoreExternalSnapshotResponse": "1 common.Status status, 2 int64 job_id",
 }
-"""By package and name of the message; of one within another, whose own row comes first, by both names."""
+"""Fields by `package.Message`, or by `package.Outer.Inner` for a nested message, which must follow its parent."""
 LATER_CALLS: Final = (
     "AlterCollectionSchema AddCollectionStructField "
     "CreateSnapshot DropSnapshot ListSnapshots DescribeSnapshot RestoreSnapshot GetRestoreSnapshotState "
     "ListRestoreSnapshotJobs PinSnapshotData UnpinSnapshotData "
     "ExportSnapshot GetExportSnapshotState RestoreExternalSnapshot"
 )
-"""Those that are served. They answer by a message of their name, or by a mere status where there is none."""
+"""The added RPCs that are served. Each returns `<name>Response` if that exists, else a plain `Status`."""
 
 
 def add_later(file: Any) -> None:
-    """Give the messages of a file's descriptor what they lack."""
+    """Add the missing messages, fields and RPCs to a file descriptor."""
     package = file.package.rpartition(".")[2]
     found = {message.name: message for message in file.message_type}
     found |= {f"{name}.{inner.name}": inner for name, outer in found.items() for inner in outer.nested_type}
@@ -195,7 +195,7 @@ def _add_field(full_name: str, message: Any, number: int, words: Sequence[str]) 
 
 
 def _choice_index(message: Any, name: str) -> int:
-    """The place of a choice among those of the message; it is added where it is new."""
+    """Return the index of a oneof in the message, adding it if it is new."""
     names = [one.name for one in message.oneof_decl]
     if name not in names:
         message.oneof_decl.add(name=name)

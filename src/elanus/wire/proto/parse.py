@@ -1,7 +1,8 @@
-"""Requests as messages, whole or not at all.
+"""Strict parsing of requests: a request is understood completely or rejected.
 
-The classes of `messages()` hold only the fields that this server reads. Any other field, of whatever later protocol, is
-left over by protobuf as unknown; a request that holds one asks for something that it wouldn't get, and is refused.
+The classes of `messages()` have only the fields that this server reads. Protobuf keeps any other field, such as one
+from a later protocol version, as unknown. A request with such a field asks for something that it would not get, so it
+is rejected.
 """
 
 from __future__ import annotations
@@ -16,16 +17,19 @@ from elanus.wire.proto.messages import messages
 from elanus.wire.proto.request_fields import READ, is_harmless
 
 _COMPARED_BYTES_MAX: Final = 64 * 1024
-"""Size up to which writing a message anew, to compare lengths, is quicker than looking into each of its parts."""
+"""Up to this size, detecting unknown fields by comparing serialized lengths is faster than a recursive walk."""
 
 
 def parse(name: str, data: bytes) -> Any:
-    """The message of that name. UnsupportedError names a field that is not read; DecodeError: no such message."""
+    """Parse a message of this type.
+
+    Raises UnsupportedError, naming the field, if it has one that is not read, and DecodeError if it is malformed.
+    """
     return parse_rows(name, data) if len(data) <= _COMPARED_BYTES_MAX else _looked_through(name, data)
 
 
 def parse_rows(name: str, data: bytes) -> Any:
-    """As `parse`, for messages of many parts, whatever their size."""
+    """Like `parse`, but always compare lengths first, which suits messages with many sub-messages."""
     message = getattr(messages(), name).FromString(data)
     message.DiscardUnknownFields()
     return message if message.ByteSize() == len(data) else _looked_through(name, data)
@@ -38,7 +42,7 @@ def _looked_through(name: str, data: bytes) -> Any:
 
 
 def _look_through(message: Any) -> None:
-    """Refuse unread fields here and in all parts. One that holds its type's default says nothing."""
+    """Reject unread fields in the message and its sub-messages, unless they hold their default value."""
     for unknown in UnknownFieldSet(message):
         if unknown.data:
             _refuse_unless_harmless(message.DESCRIPTOR.name, unknown.field_number)
@@ -61,7 +65,7 @@ def _refuse_unless_harmless(message: str, number: int) -> None:
 
 @cache
 def _parts(descriptor: Any) -> tuple[tuple[str, bool, bool], ...]:
-    """The fields that hold messages we read: name, whether repeated, whether a map."""
+    """Return (name, is repeated, is map) for each field whose message type is checked."""
     found = []
     for field in descriptor.fields:
         kind = field.message_type

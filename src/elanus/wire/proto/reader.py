@@ -1,9 +1,9 @@
-"""A minimal reader of the protobuf wire format, for payloads too big to be parsed into Python objects.
+"""A minimal reader of the protobuf wire format, for payloads too large to parse into Python objects.
 
-It reads only the canonical form that serializers write: each field once, repeated numbers packed in one piece, no
-groups. Whatever else is legal (several pieces, unpacked numbers, a sub-message in two parts) raises `UnusualError`; the
-caller then lets protobuf parse and re-serialize the message, which yields the canonical form, and reads again. Bytes
-that are not protobuf at all raise `UnusualError` here and protobuf's own DecodeError there.
+It reads only the canonical encoding that serializers write: each field once, repeated numbers in a single packed run,
+and no groups. Any other legal encoding (several runs, unpacked numbers, a split sub-message) raises `UnusualError`. The
+caller then has protobuf parse and re-serialize the message, which makes it canonical, and reads it again. Bytes that
+are not protobuf at all raise `UnusualError` here and DecodeError there.
 """
 
 from __future__ import annotations
@@ -18,18 +18,21 @@ FIXED64: Final = 1
 DELIMITED: Final = 2
 FIXED32: Final = 5
 ENTRIES_MAX: Final = 4096
-"""Entries of one message that are walked in Python; beyond it the message is taken as unusual."""
+"""Limit on the fields of one message that are walked in Python. More raise `UnusualError`."""
 _VARINT_BYTES_MAX: Final = 10
 _FIXED_BYTES: Final = {FIXED64: 8, FIXED32: 4}
 
 
 class UnusualError(ValueError):
-    """Not in the canonical form, or not protobuf."""
+    """The bytes are not canonical protobuf, or not protobuf at all."""
 
 
 class Entry(NamedTuple):
-    """One field as found. `value` is a varint's value, else the start of the payload; `stop` is the payload's end,
-    and the whole entry, tag included, begins at `begin`."""
+    """One encoded field.
+
+    `begin` is the offset of its tag and `stop` the end of its payload. `value` is a varint's value, or else the offset
+    of the payload.
+    """
 
     number: int
     wire_type: int
@@ -39,12 +42,12 @@ class Entry(NamedTuple):
 
 
 def entries(data: bytes, start: int, stop: int) -> list[Entry]:
-    """The fields of the message in data[start:stop], in order."""
+    """Return the fields of the message in data[start:stop], in order."""
     return first(data, start, stop, None)
 
 
 def first(data: bytes, start: int, stop: int, number: int | None) -> list[Entry]:
-    """The fields up to and including the first one with this number (all where there is none)."""
+    """Return the fields up to and including the first one with this number, or all if there is none."""
     found: list[Entry] = []
     position = start
     while position < stop:
@@ -70,7 +73,7 @@ def first(data: bytes, start: int, stop: int, number: int | None) -> list[Entry]
 
 
 def place(data: bytes, start: int, stop: int, number: int) -> tuple[int, int]:
-    """Bounds of the first delimited field with this number; quicker than `first`, where all numbers are below 16."""
+    """Return the bounds of the first length-delimited field `number`. Faster than `first`, for numbers below 16."""
     wanted = number << 3 | DELIMITED
     position = start
     while position < stop:
@@ -85,7 +88,7 @@ def place(data: bytes, start: int, stop: int, number: int) -> tuple[int, int]:
 
 
 def once(data: bytes, start: int, stop: int) -> dict[int, Entry]:
-    """The fields of a message in which each occurs at most once, by number."""
+    """Return the fields by number. Raises UnusualError if one occurs twice."""
     found = entries(data, start, stop)
     by_number = {entry.number: entry for entry in found}
     if len(by_number) != len(found):
@@ -94,7 +97,7 @@ def once(data: bytes, start: int, stop: int) -> dict[int, Entry]:
 
 
 def payload(data: bytes, start: int, stop: int) -> tuple[int, int]:
-    """Bounds of the one delimited field 1 of an array message (`repeated T data = 1`, packed); empty where absent."""
+    """Return the payload bounds of an array message (`repeated T data = 1`, packed); empty if it is absent."""
     found = entries(data, start, stop)
     if not found:
         return stop, stop
@@ -104,8 +107,10 @@ def payload(data: bytes, start: int, stop: int) -> tuple[int, int]:
 
 
 def fixed(data: bytes, start: int, stop: int, dtype: str) -> npt.NDArray[Any]:
-    """data[start:stop] as an array: a view where the address is aligned, else a copy (libraries that take the raw
-    pointer cannot all cope with a misaligned one)."""
+    """Return data[start:stop] as an array: a view if it is aligned, else a copy.
+
+    Some libraries that take the raw pointer cannot handle misaligned data.
+    """
     kind = np.dtype(dtype)
     if (stop - start) % kind.itemsize:
         raise UnusualError("a fixed-width array of broken length")
@@ -114,7 +119,7 @@ def fixed(data: bytes, start: int, stop: int, dtype: str) -> npt.NDArray[Any]:
 
 
 def varints(data: bytes, start: int, stop: int) -> npt.NDArray[np.int64]:
-    """Packed varints as signed 64-bit integers, with no loop over them."""
+    """Decode packed varints as signed 64-bit integers, vectorized."""
     raw = np.frombuffer(data, np.uint8, stop - start, start) if stop > start else np.empty(0, np.uint8)
     if not raw.size:
         return np.empty(0, np.int64)

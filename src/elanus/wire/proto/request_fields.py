@@ -1,7 +1,7 @@
-"""Which fields of requests this server reads, message by message.
+"""The allowlist of request fields that this server reads, by message.
 
-`messages` leaves every other field of these messages out of its classes, so that a decoder cannot read what is not
-listed here, and `parse` refuses a request that holds one. A field that a decoder begins to read is added to `READ`.
+`messages` removes all other fields of these messages from its classes, so a decoder cannot read an unlisted field, and
+`parse` rejects a request that sets one. When a decoder starts to read a field, add it to `READ`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _WRITING: Final = "partition_name fields_data num_rows schema_timestamp"
 
 
 def _each(names: str, fields: str) -> dict[str, str]:
-    """The same fields for several messages."""
+    """Map each of several messages to the same fields."""
     return dict.fromkeys(names.split(), fields)
 
 
@@ -181,48 +181,48 @@ _READ: Final[Mapping[str, str]] = {
 }
 
 HARMLESS: Final[Mapping[str, str]] = {
-    "base": "the sender's notes about the message",
-    "rls_principal": "row policies can't be made here, and Milvus ignores it where there are none",
+    "base": "the client's metadata about the message",
+    "rls_principal": "row policies cannot be created here, and Milvus ignores it if there are none",
     "skip_rls": "as rls_principal",
     "hash_keys": "the server computes them",
     "travel_timestamp": "Milvus ignores it since 2.3",
-    "not_return_all_meta": "saves the client nothing that it would miss",
+    "not_return_all_meta": "ignoring it withholds nothing from the client",
     "SearchRequest.dsl_type": "there is one filter language",
-    "DescribeIndexRequest.timestamp": "counts rows up to then at least: the answer is about all there are",
+    "DescribeIndexRequest.timestamp": "a lower bound for the rows to count; the reply covers all rows",
     "GetIndexStatisticsRequest.timestamp": "as for DescribeIndexRequest",
-    "GetReplicasRequest.with_shard_nodes": "they are always told",
-    "load_params": "priorities among loads, which change no answer",
+    "GetReplicasRequest.with_shard_nodes": "they are always returned",
+    "load_params": "load priorities, which change no result",
     "ManualCompactionRequest.timetravel": "Milvus ignores it since 2.3",
     "ImportRequest.channel_names": "the server knows them",
-    "ImportRequest.row_based": "the files' names say it",
+    "ImportRequest.row_based": "implied by the file names",
     "PlaceholderValue.tag": "there is one placeholder",
-    "PlaceholderValue.element_level": "the type of the values says it",
-    "created_utc_timestamps": "the server's clock says it",
-    "modified_utc_timestamps": "the server's clock says it",
-    "OperatePrivilegeRequest.version": "the call says it",
-    "AlterDatabaseRequest.db_id": "the name says it, and Milvus goes by that",
-    "CollectionSchema.autoID": "the key's own field says it",
-    "CollectionSchema.dbName": "the request says it",
-    "CollectionSchema.version": "the server counts it",
-    "CollectionSchema.external_spec": "only tells how to read external_source; Java's client always sends it",
-    "fieldID": "the server gives it",
+    "PlaceholderValue.element_level": "implied by the type of the values",
+    "created_utc_timestamps": "taken from the server's clock",
+    "modified_utc_timestamps": "taken from the server's clock",
+    "OperatePrivilegeRequest.version": "implied by the call",
+    "AlterDatabaseRequest.db_id": "the name identifies the database, as in Milvus",
+    "CollectionSchema.autoID": "taken from the primary key field",
+    "CollectionSchema.dbName": "taken from the request",
+    "CollectionSchema.version": "assigned by the server",
+    "CollectionSchema.external_spec": "only describes external_source; the Java client always sends it",
+    "fieldID": "assigned by the server",
     "FieldSchema.state": "the server knows it",
-    "FieldSchema.index_params": "indexes are made by calls of their own",
-    "FunctionSchema.id": "the server gives it",
-    "FunctionSchema.input_field_ids": "names say it",
-    "FunctionSchema.output_field_ids": "names say it",
-    "FunctionChain.name": "notes of the client",
-    "FunctionChainOp.inputs": "the parameters say it",
-    "FieldData.field_id": "the name says it",
-    "VectorArray.dim": "the rows say it",
-    "VectorArray.element_type": "the rows say it",
+    "FieldSchema.index_params": "indexes are created by their own calls",
+    "FunctionSchema.id": "assigned by the server",
+    "FunctionSchema.input_field_ids": "the names identify the fields",
+    "FunctionSchema.output_field_ids": "the names identify the fields",
+    "FunctionChain.name": "a label for the client",
+    "FunctionChainOp.inputs": "implied by the parameters",
+    "FieldData.field_id": "the name identifies the field",
+    "VectorArray.dim": "implied by the rows",
+    "VectorArray.element_type": "implied by the rows",
 }
-"""Fields that are accepted unread, and why; without a message's name, in every message."""
+"""Fields that are accepted and ignored, with the reason. A name without a message applies to all messages."""
 
 READ: Final[Mapping[str, frozenset[str]]] = {message: frozenset(names.split()) for message, names in _READ.items()}
-"""By message, the fields that decoders read."""
+"""The fields that decoders read, by message."""
 
 
 def is_harmless(message: str, field: str) -> bool:
-    """Whether the field may be there unread."""
+    """Return whether the field may be present although it is not read."""
     return field in HARMLESS or f"{message}.{field}" in HARMLESS

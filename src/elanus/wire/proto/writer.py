@@ -1,7 +1,7 @@
-"""A minimal writer of the protobuf wire format, for payloads too big to be built out of Python objects.
+"""A minimal writer of the protobuf wire format, for payloads too large to build from Python objects.
 
-Messages are assembled as bytes. Repeated strings, byte strings and nested rows are written by `delimited`, which puts
-all their headers between all their payloads in a few NumPy passes, with no loop over rows.
+Messages are assembled as bytes. `delimited` encodes repeated strings, byte strings and nested rows by interleaving all
+headers with all payloads in a few NumPy passes, with no loop over rows.
 """
 
 from __future__ import annotations
@@ -19,29 +19,29 @@ _VARINT: Final = 0
 _DELIMITED: Final = 2
 _ONE_BYTE: Final = tuple(bytes((value,)) for value in range(0x80))
 _FEW: Final = 8
-"""Numbers up to which writing them one by one is fastest."""
+"""Up to this many numbers, encoding them one by one is fastest."""
 _SOME: Final = 32
 _SHORT: Final = 0x4000
-"""So many numbers are written one by one, too, if all are below this."""
+"""Up to `_SOME` numbers are also encoded one by one if all are below this value."""
 _SHIFTS: Final = np.arange(0, 70, 7).astype(np.uint64)
-"""Where the bytes of a varint begin in its number."""
+"""Bit offset of each varint byte within its number."""
 _VECTORISED_FROM: Final = 2048
-"""Below it protobuf writes packed integers faster than NumPy's fixed cost per call allows."""
+"""Below this count, protobuf encodes packed integers faster, because of NumPy's overhead per call."""
 
 PADDING_MAX: Final = 2
-"""Times larger than its content a table may be in which rows are put together."""
+"""Largest ratio of padded size to content at which rows are assembled in a rectangular table."""
 
 Lengths: TypeAlias = npt.NDArray[np.int64]
 ByteRows: TypeAlias = tuple[npt.NDArray[np.uint8], Lengths]
-"""The bytes of all rows, and how many each has."""
+"""The bytes of all rows, and the length of each row."""
 RowPart: TypeAlias = bytes | tuple[npt.NDArray[np.uint8], Lengths | int]
-"""A part of each row: the same bytes in all, or bytes of its own, as many as its length or one number for all says."""
+"""One part of every row: constant bytes, or per-row bytes with their lengths (one int if all are equal)."""
 Part: TypeAlias = bytes | memoryview
-"""A piece of a message; a memoryview is one of single bytes, so that `len` is its size."""
+"""A piece of a message. A memoryview must have single-byte items, so that `len` is its size."""
 
 
 def varint(value: int) -> bytes:
-    """One varint; negative numbers as 64-bit two's complement."""
+    """Encode a varint. Negative numbers use 64-bit two's complement."""
     if 0 <= value < 0x80:
         return _ONE_BYTE[value]
     if 0 <= value < 0x4000:
@@ -57,33 +57,33 @@ def varint(value: int) -> bytes:
 
 @cache
 def tag(number: int, kind: int) -> bytes:
-    """What stands before a field of that number."""
+    """Encode the tag of a field with this number and wire type."""
     return varint(number << 3 | kind)
 
 
 def integer(number: int, value: int) -> bytes:
-    """A varint field; nothing for 0, the default."""
+    """Encode a varint field, omitting the default 0."""
     return tag(number, _VARINT) + varint(value) if value else b""
 
 
 def chunk(number: int, content: bytes) -> bytes:
-    """A delimited field: message, packed array, string or bytes. An empty one is written, too (a present message)."""
+    """Encode a length-delimited field. Empty content is written too, which marks a message as present."""
     return tag(number, _DELIMITED) + varint(len(content)) + content
 
 
 def wrap(number: int, parts: Sequence[Part]) -> list[Part]:
-    """A delimited field whose content is these parts, not yet joined: nesting costs no copy of a big payload."""
+    """Wrap parts in a length-delimited field without joining them, so that nesting does not copy the payload."""
     size_bytes = sum(map(len, parts))
     return [tag(number, _DELIMITED) + varint(size_bytes), *parts]
 
 
 def text(number: int, value: str) -> bytes:
-    """A string field; nothing for the empty string, the default."""
+    """Encode a string field, omitting the default empty string."""
     return chunk(number, value.encode()) if value else b""
 
 
 def packed_varints(values: npt.NDArray[Any]) -> bytes:
-    """The content of a packed integer or boolean array."""
+    """Encode the content of a packed integer or boolean array."""
     if (
         values.dtype.itemsize == 1
         and values.dtype.kind in "bu"
@@ -103,13 +103,15 @@ def packed_varints(values: npt.NDArray[Any]) -> bytes:
 
 
 def packed_varint_rows(values: npt.NDArray[Any]) -> tuple[npt.NDArray[np.uint8], Lengths]:
-    """Packed integers, and how many bytes each took."""
+    """Encode packed integers, and also return the size of each."""
     return _varint_bytes(values.astype(np.int64).view(np.uint64))
 
 
 def even_varint_rows(values: npt.NDArray[Any]) -> tuple[npt.NDArray[np.uint8], int]:
-    """Integers that all take as many bytes as the longest of them, and how many: readers take a varint that ends in
-    zeros for the same number. Rows of one length are put together much faster than others."""
+    """Encode integers as varints padded to a common length, and also return that length.
+
+    Parsers read a zero-padded varint as the same number, and fixed-length rows are much faster to assemble.
+    """
     unsigned = values.astype(np.int64).view(np.uint64)
     longest = _longest(unsigned)
     table = (unsigned >> _SHIFTS[:longest, None]).astype(np.uint8)
@@ -119,15 +121,15 @@ def even_varint_rows(values: npt.NDArray[Any]) -> tuple[npt.NDArray[np.uint8], i
 
 
 def raw(values: npt.NDArray[Any], dtype: str) -> Part:
-    """The bytes of an array of this dtype: packed floats or doubles, or dense vectors; not copied where possible."""
+    """Return the array's bytes in this dtype (packed floats, doubles or vectors), without copying if possible."""
     contiguous = np.ascontiguousarray(values, dtype)
     return contiguous.data.cast("B") if contiguous.size else b""
 
 
 def delimited(number: int, lengths: Lengths, content: npt.NDArray[np.uint8]) -> tuple[npt.NDArray[np.uint8], Lengths]:
-    """Repeated delimited fields: row i is the next lengths[i] bytes of `content`.
+    """Encode each row as a length-delimited field; row i is the next lengths[i] bytes of `content`.
 
-    Returns all rows with their tags and lengths, and the bytes each row takes now, so that calls nest.
+    Return the encoded bytes and the new row lengths, so that calls can be nested.
     """
     head = np.frombuffer(tag(number, _DELIMITED), np.uint8)
     size_bytes, size_lengths = _varint_bytes(lengths.astype(np.uint64))
@@ -152,7 +154,7 @@ def delimited(number: int, lengths: Lengths, content: npt.NDArray[np.uint8]) -> 
 def prefixed(
     head: npt.NDArray[np.uint8], lengths: Lengths, content: npt.NDArray[np.uint8]
 ) -> tuple[npt.NDArray[np.uint8], Lengths]:
-    """The same bytes put before each row; rows and lengths as in `delimited`."""
+    """Prepend the same bytes to each row. Rows and lengths are as in `delimited`."""
     row_lengths = lengths + len(head)
     out = np.empty(int(row_lengths.sum()), np.uint8)
     starts = np.cumsum(row_lengths) - row_lengths
@@ -165,12 +167,12 @@ def prefixed(
 
 
 def size_beside(parts: Sequence[RowPart]) -> Lengths | int:
-    """Bytes of each row of `beside`; one number where all have as many."""
+    """Return the length of each row that `beside` would build, or one int if all are equal."""
     return sum(len(part) if isinstance(part, bytes) else part[1] for part in parts)
 
 
 def beside(parts: Sequence[RowPart], count: int) -> ByteRows:
-    """So many rows, each the bytes of several parts, one after the other."""
+    """Build `count` rows, each the concatenation of its parts."""
     row_lengths, widths = size_beside(parts), [_width(part) for part in parts]
     if isinstance(row_lengths, int):
         return _even_rows(parts, widths, count), np.full(count, row_lengths)
@@ -193,7 +195,7 @@ def beside(parts: Sequence[RowPart], count: int) -> ByteRows:
 
 
 def _even_rows(parts: Sequence[RowPart], widths: Sequence[int], count: int) -> npt.NDArray[np.uint8]:
-    """The same where all rows have one length: what is the same in all of them, and the other parts written into it."""
+    """Implement `beside` for equal-length rows: repeat a template of the constant parts and fill in the others."""
     row = b"".join(part if isinstance(part, bytes) else bytes(width) for part, width in zip(parts, widths, strict=True))
     table = np.frombuffer(bytearray(row) * count, np.uint8).reshape(count, len(row))
     stop = 0
@@ -205,14 +207,14 @@ def _even_rows(parts: Sequence[RowPart], widths: Sequence[int], count: int) -> n
 
 
 def _width(part: RowPart) -> int:
-    """Of the longest row."""
+    """Return the part's length in its longest row."""
     if isinstance(part, bytes):
         return len(part)
     return part[1] if isinstance(part[1], int) else int(part[1].max(initial=0))
 
 
 def _scattered(parts: Sequence[RowPart], row_lengths: Lengths) -> npt.NDArray[np.uint8]:
-    """The same where a table as wide as the longest row would be mostly empty."""
+    """Implement `beside` for rows so uneven that a padded table would be mostly empty."""
     places = np.cumsum(row_lengths) - row_lengths
     out = np.empty(int(row_lengths.sum()), np.uint8)
     for part in parts:
@@ -227,7 +229,7 @@ def _scattered(parts: Sequence[RowPart], row_lengths: Lengths) -> npt.NDArray[np
 
 
 def group_lengths(lengths: Lengths, offsets: Lengths) -> Lengths:
-    """Bytes of each list, where list i owns the elements offsets[i] to offsets[i + 1] of these byte lengths."""
+    """Return the total length of each list, where list i has the elements offsets[i] to offsets[i + 1]."""
     ends = np.concatenate(([0], np.cumsum(lengths)))
     sums: Lengths = ends[offsets[1:]] - ends[offsets[:-1]]
     return sums
@@ -238,7 +240,7 @@ def _all_below_128(values: npt.NDArray[Any]) -> bool:
 
 
 def _content_of_one_field(serialized: bytes) -> bytes:
-    """What is inside the only, delimited field (number below 16) of a message."""
+    """Return the payload of a message's only field, which is length-delimited and numbered below 16."""
     if not serialized:
         return b""
     position = 2
@@ -248,12 +250,12 @@ def _content_of_one_field(serialized: bytes) -> bytes:
 
 
 def _longest(values: npt.NDArray[np.uint64]) -> int:
-    """Bytes of the longest of these varints."""
+    """Return the encoded size of the largest of these varints."""
     return max(1, -(-int(values.max(initial=0)).bit_length() // 7))
 
 
 def _varint_bytes(values: npt.NDArray[np.uint64]) -> tuple[npt.NDArray[np.uint8], Lengths]:
-    """The bytes of these varints one after another, and the length of each."""
+    """Return the concatenated varints and the length of each."""
     lengths = np.ones(len(values), np.int64)
     if not len(values):
         return np.empty(0, np.uint8), lengths

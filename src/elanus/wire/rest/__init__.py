@@ -1,5 +1,5 @@
-"""Milvus's RESTful API: JSON into the values of `model.requests`, and replies into JSON.
+"""Milvus's RESTful API: decodes JSON into the values of `model.requests` and encodes replies as JSON.
 
-It is a second way to the rows of `wire.table`: every path names the calls it makes, so that what is served, refused,
-measured and allowed is said once for both. `paths` lists what there is, `front` takes requests from the server.
+Every route runs calls of `wire.rpc_table`, so support, metrics and access control are defined once for REST and gRPC.
+`paths` lists the routes, and `dispatch` receives requests from the HTTP server.
 """

@@ -1,6 +1,7 @@
-"""HTTP requests into calls: who may ask, which path, how long, and what an error looks like.
+"""Dispatches REST requests: origin check, routing, timeout and error responses.
 
-An error of the API is an answer with status 200 and Milvus's code; other statuses are for what no call was made for.
+As in Milvus, an API error has HTTP status 200 and a Milvus code. Other statuses are for authentication, permission,
+routing and timeout failures.
 """
 
 from __future__ import annotations
@@ -40,17 +41,16 @@ _HEADERS: Final = b"authorization, content-type, db-name, request-timeout, accep
 
 
 class RestFront:
-    """Answers whatever comes over HTTP and is not gRPC."""
+    """Serves the REST API and its documentation pages."""
 
     def __init__(self, runtime: Runtime, calls: Calls, *, version: str, allowed: frozenset[str]) -> None:
-        """`allowed`: origins and host names that web pages may come from, see `guard`."""
+        """Create the dispatcher. `allowed` has the permitted web origins and host names; see `origin_check`."""
         self._runtime = runtime
         self._calls = calls
         self._version = version
         self._allowed = allowed
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
-        """The answer to one request."""
         headers = dict(request.headers)
         reason = refusal(headers, request.peer, self._allowed)
         if reason:
@@ -62,7 +62,7 @@ class RestFront:
         return HttpResponse(response.status, (*response.headers, *shared), response.body)
 
     def _sharing(self, headers: Mapping[bytes, bytes]) -> Headers:
-        """What a browser needs to let a page of another, allowed origin read the answer."""
+        """Return the CORS headers for a request from an allowed origin."""
         origin = headers.get(b"origin", b"")
         if origin.decode("latin-1") not in self._allowed and "*" not in self._allowed:
             return ()
@@ -112,7 +112,7 @@ class RestFront:
     async def _answer(
         self, found: tuple[type, Answering], data: bytes, sender: Caller, headers: Mapping[bytes, bytes]
     ) -> Any:
-        """What the call gives, or the response that tells why it gives nothing."""
+        """Run the route's handler and return its result, or an error response."""
         caller = RestCaller(
             partial(self._calls.perform, sender),
             partial(self._calls.exchange, sender),

@@ -1,4 +1,4 @@
-"""A page to try the REST API with, at `/docs`: one file, nothing loaded from elsewhere."""
+"""An interactive page for the REST API at `/docs`. It is a single file with no external resources."""
 
 from __future__ import annotations
 
@@ -49,4 +49,4 @@ document.getElementById("send").onclick = async () => {
 </script></body></html>
 """
 POLICY: Final = b"default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; connect-src 'self'"
-"""The page may run its own script and ask this server, nothing else."""
+"""Content Security Policy: the page may run its own script and call this server, and nothing else."""

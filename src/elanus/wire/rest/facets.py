@@ -1,4 +1,4 @@
-"""Facets over REST: levels of buckets that nest in the request, and in the answer."""
+"""Search aggregations over REST: converts the nested levels of the request and the nested buckets of the reply."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.wire.rest.rows import rows_of, shortest, values_of
 
 
 def levels_of(body: b.AggregationBody | None) -> Iterator[BucketLevel]:
-    """From the outermost one on."""
+    """Yield the aggregation levels, outermost first."""
     while body is not None:
         top = body.top_hits
         yield BucketLevel(
@@ -34,7 +34,7 @@ def levels_of(body: b.AggregationBody | None) -> Iterator[BucketLevel]:
 
 
 async def buckets_answer(caller: RestCaller, reply: SearchReply) -> RestAnswer:
-    """The buckets of each query."""
+    """Return the response with each query's buckets."""
     size_bytes = sum(field.column.nbytes for level in reply.buckets for field in (*level.keys, *level.fields))
     data = await caller.converted(size_bytes, _buckets, caller, reply)
     return RestAnswer(data=data, cost=0, agg_topks=reply.buckets[0].per_parent.tolist())
@@ -48,7 +48,7 @@ def _buckets(caller: RestCaller, reply: SearchReply) -> msgspec.Raw:
 
 
 def _grouped(items: Sequence[Any], counts: np.ndarray) -> list[list[Any]]:
-    """The items of each owner."""
+    """Split `items` into consecutive lists of these lengths."""
     stops = np.cumsum(counts).tolist()
     return [list(items[stop - count : stop]) for stop, count in zip(stops, counts.tolist(), strict=True)]
 

@@ -1,4 +1,4 @@
-"""Imports of files over REST."""
+"""REST handlers for bulk imports."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.wire.rest.schemas import text
 
 
 class ImportBody(b.CollectionBody, frozen=True, kw_only=True):
-    """Files to be imported, in groups: one with rows, or a NumPy array for each field."""
+    """Files to import, in groups. A group is one row-based file, or one NumPy file per field."""
 
     files: list[list[str]]
     partition_name: str = ""
@@ -22,7 +22,7 @@ class ImportBody(b.CollectionBody, frozen=True, kw_only=True):
 
 
 class ImportJobBody(b.Body, frozen=True, kw_only=True):
-    """An import, by its id."""
+    """The id of an import job."""
 
     job_id: b.Text
 
@@ -52,7 +52,7 @@ async def describe(caller: RestCaller, body: ImportJobBody) -> Any:
     (reply,) = await caller.perform("GetImportState", request)
     counted = {"importedRows": reply.row_count, "totalRows": reply.row_count, "fileSize": reply.size_bytes}
     progress = {"state": reply.state.value, "progress": reply.progress, "completeTime": _time(reply.ended_ms)}
-    own = progress | counted if len(reply.groups) == 1 else progress  # Rows and bytes are counted for all together.
+    own = progress | counted if len(reply.groups) == 1 else progress  # Only job totals are known.
     return {
         **_summary(reply),
         **progress,
@@ -74,5 +74,5 @@ def _summary(reply: ImportJobReply) -> dict[str, Any]:
 
 
 def _time(milliseconds: int) -> str:
-    """Empty for one that has not come."""
+    """Format Unix milliseconds as UTC, or return "" for 0 (not yet)."""
     return datetime.fromtimestamp(milliseconds // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ") if milliseconds else ""

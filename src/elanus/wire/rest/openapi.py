@@ -1,4 +1,4 @@
-"""The OpenAPI document of the REST API, made from the paths that are served and the types of their bodies."""
+"""The OpenAPI document of the REST API, generated from the routes and their body types."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ _ANSWER: Final = {
     "type": "object",
     "required": ["code"],
     "properties": {
-        "code": {"type": "integer", "description": "0, or Milvus's code of the error"},
+        "code": {"type": "integer", "description": "0 on success, otherwise a Milvus error code"},
         "message": {"type": "string"},
-        "data": {"description": "What was asked for"},
+        "data": {"description": "The result of the call"},
     },
 }
 
 
 @cache
 def document(version: str) -> bytes:
-    """OpenAPI 3.1, as JSON."""
+    """Return the OpenAPI 3.1 document as JSON."""
     bodies = {name: body for name, (body, _) in PATHS.items()}
     schemas, components = msgspec.json.schema_components(list(bodies.values()), ref_template=_REFERENCE)
     paths = {f"/v2/vectordb/{name}": _path(name, schema) for name, schema in zip(bodies, schemas, strict=True)}
@@ -48,6 +48,6 @@ def _path(name: str, schema: Mapping[str, Any]) -> dict[str, Any]:
             "operationId": name.replace("/", "_"),
             "tags": [name.partition("/")[0]],
             "requestBody": {"required": True, "content": {"application/json": {"schema": schema}}},
-            "responses": {"200": {"description": "The answer, or why there is none", "content": answer}},
+            "responses": {"200": {"description": "The result or an error", "content": answer}},
         }
     }

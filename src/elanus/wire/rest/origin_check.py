@@ -1,8 +1,8 @@
-"""Which requests a web page may make.
+"""Protection against cross-site requests and DNS rebinding.
 
-Any page that a user looks at can send a POST to a port of their own machine, and a name that its owner points at
-127.0.0.1 makes the answer readable, too. So a request that comes from a page (`Origin`) is refused unless the page is
-one of ours or was allowed, and one that reaches us over loopback must name this machine, not a name of somebody else.
+Any web page can send a POST to a port on its visitor's machine, and a DNS name that points at 127.0.0.1 lets it read
+the response too. So a request with an `Origin` header is rejected unless it is same-origin or the origin is allowed. A
+request that arrives over loopback must also have a local or allowed name in its `Host` header.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from elanus.http.application import Peer
 
 
 def refusal(headers: Mapping[bytes, bytes], peer: Peer, allowed: frozenset[str]) -> str:
-    """Why the request is refused; empty: it is not. `allowed`: origins (`https://example.org`) and host names."""
+    """Return the reason to reject the request, or "". `allowed` has origins (`https://example.org`) and host names."""
     host = _host_of(headers.get(b"host", b"").decode("latin-1"))
     if _is_loopback(peer.address.rpartition(":")[0]) and not _is_local(host) and host not in allowed:
         return f"the host {host} is not this machine: allow it by the setting server.web_origins"
@@ -24,11 +24,11 @@ def refusal(headers: Mapping[bytes, bytes], peer: Peer, allowed: frozenset[str])
         return ""
     if origin != "null" and urlsplit(origin).netloc == headers.get(b"host", b"").decode("latin-1"):
         return ""
-    return f"pages of {origin} may not ask this server: allow them by the setting server.web_origins"
+    return f"requests from web pages of {origin} are not allowed: add the origin to the setting server.web_origins"
 
 
 def _host_of(text: str) -> str:
-    """The name in `name:port`, an address without its brackets."""
+    """Return the host of `host:port` in lower case, without the brackets of an IPv6 address."""
     return (text.partition("]")[0].strip("[") if text.startswith("[") else text.partition(":")[0]).lower()
 
 

@@ -1,4 +1,4 @@
-"""Every path of Milvus's RESTful API, version 2, below `/v2/vectordb/`."""
+"""The routes of Milvus's RESTful API version 2, under `/v2/vectordb/`."""
 
 from __future__ import annotations
 
@@ -98,4 +98,4 @@ UNSERVED: Final[Mapping[str, tuple[type, Answering]]] = {
     "jobs/external_collection/describe": _EXTERNAL,
     "jobs/external_collection/list": _EXTERNAL,
 }
-"""Those that Milvus has besides: refused with what there is instead."""
+"""Milvus routes that are not supported. Their error names the alternative."""

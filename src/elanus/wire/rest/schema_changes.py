@@ -1,4 +1,4 @@
-"""REST's paths that change the schema of a collection with rows."""
+"""REST handlers for online schema changes."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from elanus.wire.rest.schemas import field_of, function_of, index_params, struct
 
 
 class DropFieldBody(b.CollectionBody, frozen=True, kw_only=True):
-    """By name or by id."""
+    """A field to drop, by name or by id."""
 
     field_name: str = ""
     field_id: int | None = None
 
 
 class AddStructBody(b.CollectionBody, frozen=True, kw_only=True):
-    """A further array of structs."""
+    """An array of structs to add."""
 
     schema: b.StructBody
 
 
 class AddFunctionFieldBody(b.CollectionBody, frozen=True, kw_only=True):
-    """A function with the field that it fills, and the field's index."""
+    """A function to add, with its output field and that field's index."""
 
     function: b.FunctionBody
     output_field: b.FieldBody
@@ -44,7 +44,7 @@ class AddFunctionFieldBody(b.CollectionBody, frozen=True, kw_only=True):
 
 
 class FunctionFieldBody(b.CollectionBody, frozen=True, kw_only=True):
-    """A function that goes, and its field with it."""
+    """A function to drop together with its output field."""
 
     function_name: b.Text
 
@@ -69,7 +69,7 @@ async def add_struct(caller: RestCaller, body: AddStructBody) -> Any:
 
 
 async def add_part(caller: RestCaller, body: b.AddFieldBody, field: FieldSchema) -> Any:
-    """A further part of structs that are there, named `struct[sub]`."""
+    """Add a sub-field, named `struct[sub]`, to an existing array of structs."""
     part = msgspec.structs.replace(field, element_type=type_of(body.schema.element_data_type))
     return await _change(caller, body, AddPart(part))
 

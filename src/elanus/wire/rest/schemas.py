@@ -1,4 +1,4 @@
-"""Schemas of collections between JSON and values."""
+"""Converts collection schemas between JSON and model values."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ _FUNCTIONS: Final = {kind.label: int(kind) for kind in FunctionType}
 
 
 def text(value: Any) -> str:
-    """A parameter as text, as `KeyValuePair`s carry it."""
+    """Return a parameter as the string that a `KeyValuePair` would carry."""
     if isinstance(value, str):
         return value
     return msgspec.json.encode(value).decode()
 
 
 def texts(values: Mapping[str, Any]) -> dict[str, str]:
-    """Parameters as texts."""
+    """Return the parameters with string values."""
     return {key: text(value) for key, value in values.items()}
 
 
 def index_params(index: IndexBody) -> dict[str, str]:
-    """Flattened parameters of an index. Milvus's gateway sends those in `params` on as one text."""
+    """Return an index's flattened parameters. Like Milvus's gateway, pass `params` on as one JSON string."""
     given = {"index_type": index.index_type, "metric_type": index.metric_type}
     if index.params:
         given[NESTED] = msgspec.json.encode(index.params, order="sorted").decode()
@@ -46,7 +46,7 @@ def index_params(index: IndexBody) -> dict[str, str]:
 
 
 def consistency_of(name: str) -> ConsistencyLevel:
-    """The level of that name."""
+    """Return the consistency level with this name."""
     level = _LEVELS.get(name)
     if level is None:
         raise BadParameterError(
@@ -58,12 +58,12 @@ def consistency_of(name: str) -> ConsistencyLevel:
 
 
 def level_name(level: ConsistencyLevel) -> str:
-    """As clients write it."""
+    """Return a consistency level's name as clients spell it."""
     return level.name.capitalize()
 
 
 def type_of(name: str) -> DataType:
-    """The type of that name, spelled as Milvus does."""
+    """Return the data type with this name, in Milvus's spelling."""
     kind = _TYPES.get(name)
     if kind is None:
         raise BadParameterError(f"data type {name} is invalid(case sensitive)")
@@ -71,7 +71,7 @@ def type_of(name: str) -> DataType:
 
 
 def function_of(body: FunctionBody) -> FunctionSchema:
-    """A function as it stands in a schema or ranks hits."""
+    """Convert a schema function or a reranking function."""
     if body.type not in _FUNCTIONS:
         raise BadParameterError(f"function type {body.type} is invalid(case sensitive)")
     return FunctionSchema(
@@ -86,7 +86,7 @@ def function_of(body: FunctionBody) -> FunctionSchema:
 
 
 def field_of(body: FieldBody, *, auto_id: bool = False, outputs: Iterable[str] = ()) -> FieldSchema:
-    """A field; `auto_id` is said of the whole schema and meant of its key."""
+    """Convert a field. `auto_id` is the schema-level flag, which applies to the primary key."""
     kind = type_of(body.data_type)
     default = body.default_value
     if kind is DataType.TIMESTAMPTZ and default is not None:
@@ -110,7 +110,7 @@ def field_of(body: FieldBody, *, auto_id: bool = False, outputs: Iterable[str] =
 
 
 def struct_of(body: StructBody) -> tuple[StructSchema, tuple[FieldSchema, ...]]:
-    """An array of structs and its parts, which have its capacity."""
+    """Convert an array of structs and its sub-fields, which inherit its capacity."""
     struct = StructSchema(0, body.field_name, body.description, texts(body.type_params), body.nullable)
     return struct, tuple(_part(struct, part) for part in body.fields)
 
@@ -144,7 +144,7 @@ def _default(kind: DataType, value: Any) -> Any:
 
 
 def schema_of(body: CreateCollectionBody) -> CollectionSchema:
-    """All fields, or a key and a vector."""
+    """Return the body's schema, or the quick-setup schema with a primary key and a vector."""
     if body.schema is None or not body.schema.fields:
         return _quick(body)
     schema: SchemaBody = body.schema
@@ -165,7 +165,7 @@ def schema_of(body: CreateCollectionBody) -> CollectionSchema:
 def _quick(body: CreateCollectionBody) -> CollectionSchema:
     kind = type_of(body.vector_field_type or DataType.FLOAT_VECTOR.label)
     if not kind.is_vector:
-        raise BadParameterError(f"vectorFieldType {body.vector_field_type} is no type of vectors")
+        raise BadParameterError(f"vectorFieldType {body.vector_field_type} is not a vector type")
     is_sparse = kind is DataType.SPARSE_FLOAT_VECTOR
     if not body.dimension and not is_sparse:
         raise BadParameterError(
@@ -202,12 +202,12 @@ def _quick(body: CreateCollectionBody) -> CollectionSchema:
 
 # --- into JSON ------------------------------------------------------------------------------------------------------
 def pairs(values: Mapping[str, str]) -> list[dict[str, str]]:
-    """As Milvus's `KeyValuePair`s look."""
+    """Return a mapping in the JSON form of Milvus's `KeyValuePair`s."""
     return [{"key": key, "value": value} for key, value in values.items()]
 
 
 def field_object(field: FieldSchema) -> dict[str, Any]:
-    """A field as `collections/describe` shows it."""
+    """Return a field as `collections/describe` shows it."""
     shown: dict[str, Any] = {
         "name": field.name,
         "id": field.field_id,
@@ -233,7 +233,7 @@ def field_object(field: FieldSchema) -> dict[str, Any]:
 
 
 def struct_object(struct: StructSchema, parts: Iterable[FieldSchema]) -> dict[str, Any]:
-    """An array of structs as `collections/describe` shows it, with its parts by their own names."""
+    """Return an array of structs as `collections/describe` shows it, with unqualified sub-field names."""
     shown: dict[str, Any] = {
         "name": struct.name,
         "id": struct.field_id,
@@ -256,7 +256,7 @@ def _default_member(kind: DataType) -> str:
 
 
 def function_object(function: FunctionSchema) -> dict[str, Any]:
-    """A function as `collections/describe` shows it: its type is a number there."""
+    """Return a function as `collections/describe` shows it, with a numeric type."""
     return {
         "name": function.name,
         "id": function.function_id,

@@ -1,4 +1,4 @@
-"""What REST says of partial upserts: what becomes of each field, and on what condition a row is written."""
+"""Converts the field operations and write condition of REST upserts."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _MISSING_ROWS: Final = {"insert": MissingRow.INSERT, "skip": MissingRow.SKIP, "e
 
 
 def updates_of(body: b.UpsertBody) -> tuple[FieldUpdate, ...]:
-    """BadParameterError."""
+    """Return the body's field operations. Raises BadParameterError for an unknown operation."""
     return tuple(
         FieldUpdate(one.field_name, _named(_OPERATIONS, "op of fieldOps", one.op), one.path) for one in body.field_ops
     )
 
 
 def condition_of(body: b.UpsertBody) -> WriteCondition | None:
-    """BadParameterError."""
+    """Return the body's write condition, if any. Raises BadParameterError for an unknown option."""
     sent = body.write_condition
     if sent is None:
         return None
@@ -51,8 +51,10 @@ def _named(known: Mapping[str, T], what: str, name: str) -> T:
 def spelled_out(
     schema: CollectionSchema, updates: Sequence[FieldUpdate], rows: Sequence[Mapping[str, Any]]
 ) -> Sequence[Mapping[str, Any]]:
-    """The rows with what is put into documents as its JSON, and what is put into structs by parts. A text that spells
-    JSON is a text there, unlike in a field that is replaced whole."""
+    """Prepare rows for PATH_REPLACE: serialize values for JSON fields, and split struct values by sub-field.
+
+    A string that looks like JSON stays a string here, unlike in a JSON field that is replaced whole.
+    """
     placed = {one.field for one in updates if one.operation is FieldOperation.REPLACE_AT}
     documents = placed & {field.name for field in schema.fields if field.data_type is DataType.JSON}
     if documents:
@@ -66,7 +68,7 @@ def spelled_out(
 
 
 def _by_parts(row: Mapping[str, Any], struct: str, parts: Sequence[str]) -> Mapping[str, Any]:
-    """A row whose structs may hold some of the parts only. What is wrong with it is told where rows become columns."""
+    """Split a row's structs, which may have only some sub-fields. Invalid input is left for `columns_of` to report."""
     elements = row.get(struct)
     known = set(parts)
     if not isinstance(elements, list) or not all(isinstance(one, dict) and one.keys() <= known for one in elements):

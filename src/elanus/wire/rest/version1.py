@@ -1,4 +1,4 @@
-"""Version 1 of the REST API, as Milvus still has it: fewer paths, and 200 for success."""
+"""Version 1 of the REST API, which Milvus still serves. It has fewer routes and uses code 200 for success."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from elanus.wire.rest.caller import RestAnswer, RestCaller
 
 SUCCESS: Final = 200
 VECTOR_INDEX: Final = "vector_idx"
-"""The name of the index of a new collection."""
+"""Name of a new collection's vector index."""
 
 
 class CreateBody(b.CollectionBody, frozen=True, kw_only=True):
-    """A key and a vector."""
+    """A collection to create, with a primary key and a vector."""
 
     dimension: int
     metric_type: str = "L2"
@@ -32,7 +32,7 @@ class CreateBody(b.CollectionBody, frozen=True, kw_only=True):
 
 
 class SearchBody(b.CollectionBody, frozen=True, kw_only=True):
-    """The nearest rows to one vector."""
+    """A search for the rows nearest to one vector."""
 
     vector: list[Any]
     filter: str = ""
@@ -43,14 +43,14 @@ class SearchBody(b.CollectionBody, frozen=True, kw_only=True):
 
 
 class DeleteBody(b.CollectionBody, frozen=True, kw_only=True):
-    """By keys, or by a filter."""
+    """A delete by primary keys or by filter."""
 
     id: int | str | list[int | str] | None = None
     filter: str = ""
 
 
 async def describe(caller: RestCaller, body: b.CollectionBody) -> Any:
-    """As version 2 does, with the types of fields as version 1 writes them."""
+    """Describe a collection like version 2, with field types in version 1's notation."""
     described: RestAnswer = await d.describe_collection(caller, body)
     data = described.data
     names = ("collectionName", "description", "enableDynamicField", "indexes", "load", "shardsNum")
@@ -65,7 +65,7 @@ def _field(field: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def create(caller: RestCaller, body: CreateBody) -> Any:
-    """Create, index and load."""
+    """Create, index and load a collection."""
     whole = b.CreateCollectionBody(
         db_name=body.db_name,
         collection_name=body.collection_name,
@@ -81,14 +81,14 @@ async def create(caller: RestCaller, body: CreateBody) -> Any:
 
 
 async def drop(caller: RestCaller, body: b.CollectionBody) -> Any:
-    """Unlike in version 2, one that is not there is an error."""
+    """Drop a collection. Unlike in version 2, a missing collection is an error."""
     if not (await d.has_collection(caller, body))["has"]:
         raise CollectionNotFoundError(caller.database_of(body) or DEFAULT_DATABASE, body.collection_name)
     return await d.drop_collection(caller, body)
 
 
 async def search(caller: RestCaller, body: SearchBody) -> Any:
-    """One query."""
+    """Search with one query vector."""
     whole = b.SearchBody(
         db_name=body.db_name,
         collection_name=body.collection_name,
@@ -103,7 +103,7 @@ async def search(caller: RestCaller, body: SearchBody) -> Any:
 
 
 async def delete(caller: RestCaller, body: DeleteBody) -> Any:
-    """By keys through a filter over them."""
+    """Delete by filter, or by primary keys through a filter template."""
     if body.id is None and not body.filter:
         raise BadParameterError("a delete needs an id or a filter")
     filter, templates = body.filter, {}
@@ -122,7 +122,7 @@ GET_PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
     "collections": (b.Body, d.list_collections),
     "collections/describe": (b.CollectionBody, describe),
 }
-"""Asked by GET, with the body's members in the query."""
+"""GET routes, which take the body's members from the query string."""
 POST_PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
     "collections/create": (CreateBody, create),
     "collections/drop": (b.CollectionBody, drop),
@@ -136,5 +136,5 @@ POST_PATHS: Final[Mapping[str, tuple[type, Answering]]] = {
 
 
 def answer_of(data: Any) -> bytes:
-    """A success as version 1 tells it."""
+    """Encode a success response in version 1's envelope."""
     return msgspec.json.encode({"code": SUCCESS, "data": data.data if isinstance(data, RestAnswer) else data})

@@ -1,4 +1,4 @@
-"""Addresses that a server listens on: `host:port`, `[::1]:port`, `unix:/path`."""
+"""Listen addresses: `host:port`, `[::1]:port` or `unix:/path`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _UNIX: Final = "unix:"
 
 
 def socket_path(address: str) -> str:
-    """The path of a Unix socket; empty for any other address. BadParameterError when the system takes none so long."""
+    """Return a Unix socket's path, or "" for any other address. Raises BadParameterError if it is too long."""
     if not address.startswith(_UNIX):
         return ""
     path = address.removeprefix(_UNIX)
@@ -22,5 +22,5 @@ def socket_path(address: str) -> str:
 
 
 def taken(address: str) -> InUseError:
-    """What is wrong when nobody can listen there."""
+    """Return the error for an address that cannot be bound."""
     return InUseError(f"cannot listen on {address}: it is in use, or not an address of this host")

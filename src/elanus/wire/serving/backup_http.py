@@ -1,7 +1,7 @@
-"""Backups and restores over HTTP: `POST /elanus/<call>`, one path for each call of `nodes.backup_contracts.Backups`.
+"""The HTTP API for backup and restore: `POST /elanus/<call>` for each method of `nodes.protocols.backup.Backups`.
 
-Requests and answers are MessagePack. Whatever comes is checked against the call's types before anything is done. An
-error of the call is an answer with status 409: the names of its class, the most special first, and the message.
+Requests and responses are MessagePack, and each request is validated against the call's types before it runs. An error
+has status 409 and carries its class names, most specific first, and its message.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _RESTORE: Final = needs("RestoreStore")
 
 
 class _Path(NamedTuple):
-    """What a call needs, and what its one argument is; None: it has none."""
+    """A call's required privilege and the type of its only argument (None: no argument)."""
 
     need: Need
     argument: Any
@@ -54,17 +54,17 @@ PATHS: Final[Mapping[str, _Path]] = {
 
 
 class BackupFront:
-    """Answers these paths."""
+    """Serves the backup and restore routes."""
 
     def __init__(self, runtime: Runtime, calls: Calls, backups: Backups, allowed: frozenset[str]) -> None:
-        """`allowed`: see `rest.guard`."""
+        """Create the dispatcher. `allowed` has the permitted web origins and host names; see `rest.origin_check`."""
         self._clock = runtime.clock
         self._calls = calls
         self._allowed = allowed
         self._rows = {name: _row(name, path, getattr(backups, name)) for name, path in PATHS.items()}
 
     async def respond(self, request: HttpRequest) -> HttpResponse:
-        """The answer to one request below `PREFIX`."""
+        """Handle one request under `PREFIX`."""
         row = self._rows.get(request.target.removeprefix(PREFIX))
         if row is None or request.method != "POST":
             return HttpResponse(404, ((b"content-type", b"text/plain"),), b"404 page not found")
@@ -82,7 +82,7 @@ class BackupFront:
 
 
 def _row(name: str, path: _Path, method: Callable[..., Awaitable[Any]]) -> Call:
-    """The call as one of the table."""
+    """Wrap a backup method as a row of the RPC table."""
     decoder = msgspec.msgpack.Decoder(path.argument)
 
     def decode(data: bytes, database: str) -> Any:

@@ -1,4 +1,4 @@
-"""The certificate that a server shows its clients, from files that are read again when they change."""
+"""The server's TLS certificate, reloaded when its files change."""
 
 from __future__ import annotations
 
@@ -16,22 +16,25 @@ from elanus.http.tls import serving_context
 
 FILE_BYTES_MAX: Final = 1 * MIB
 _BLOCK: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
-# DER, as far as a certificate's times need it: two tags, and the bit of a size that is written in several bytes.
+# The DER needed to read a certificate's validity: two tags, and the flag of a multi-byte length.
 _VERSION: Final = 0xA0
 _SHORT_TIME: Final = 0x17
 _LONG_SIZE: Final = 0x80
 
 
 class CertificateError(ElanusError):
-    """The files are missing, or don't go together."""
+    """The certificate files are missing or invalid, or do not match."""
 
     code = 1100
     action = Action.FIX_REQUEST
 
 
 class CertificateFiles(msgspec.Struct, frozen=True):
-    """Paths, from the root on, of files in PEM format. `certificate`: with those between it and its authority, if any.
-    `authority`: the one whose certificates clients have to show; empty: they need none."""
+    """Absolute paths of PEM files.
+
+    `certificate` includes any intermediate certificates. `authority` is the CA that must have signed client
+    certificates; if it is empty, clients need none.
+    """
 
     certificate: str
     key: str
@@ -39,7 +42,7 @@ class CertificateFiles(msgspec.Struct, frozen=True):
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """What is in use: what the files held, and what was made of it. `ends_ms`: when the certificate expires."""
+    """The loaded files and their SSL context. `ends_ms` is the certificate's expiry time."""
 
     certificate: bytes
     key: bytes
@@ -49,18 +52,20 @@ class Loaded(msgspec.Struct, frozen=True):
 
 
 class Certificates:
-    """See the module's head. Any thread may read `current`."""
+    """Holds the current TLS certificate. Any thread may read `current`."""
 
     def __init__(self, runtime: Runtime, files: CertificateFiles) -> None:
-        """CertificateError."""
+        """Load the files. Raises CertificateError if they are unusable."""
         self._runtime = runtime
         self._files = files
         self._seen = self._read()
         self.current = self._load(self._seen)
 
     async def refresh(self) -> bool:
-        """Take what the files hold now; whether it has changed. CertificateError, once for each change that cannot be
-        used; what was there before stays."""
+        """Reload the files and return whether they changed.
+
+        Raises CertificateError once for each unusable change; the previous certificate then stays in use.
+        """
         seen = await self._runtime.compute.run_io(self._read)
         if seen == self._seen:
             return False
@@ -69,7 +74,7 @@ class Certificates:
         return True
 
     def _read(self) -> tuple[bytes, ...]:
-        """What the files hold; nothing of one that cannot be read."""
+        """Return the content of each file, or empty bytes if it is unreadable."""
         return tuple(self._content(path) for path in msgspec.structs.astuple(self._files))
 
     def _content(self, path: str) -> bytes:
@@ -82,7 +87,7 @@ class Certificates:
         files = self._files
         for path, content in zip(msgspec.structs.astuple(files), seen, strict=True):
             if path and not content:
-                raise CertificateError(f"the file {path} of a certificate cannot be read, or is empty")
+                raise CertificateError(f"the certificate file {path} cannot be read, or is empty")
         try:
             context = serving_context(files.certificate, files.key, files.authority)
         except OSError as error:
@@ -96,12 +101,12 @@ class Certificates:
 
 
 def ends_ms(pem: bytes) -> int:
-    """When the first of these certificates ends, in milliseconds since 1970; `pem` holds at least one."""
+    """Return the earliest expiry time, in Unix milliseconds, of the one or more certificates in `pem`."""
     return min(_end_ms(ssl.PEM_cert_to_DER_cert(block.decode("ascii"))) for block in _BLOCK.findall(pem))
 
 
 def _end_ms(certificate: bytes) -> int:
-    """The second time of a certificate, which is (version, serial number, algorithm, issuer, (begin, end), …), …."""
+    """Return notAfter from the DER structure ((version, serial, algorithm, issuer, (notBefore, notAfter), …), …)."""
     at = _element(certificate, _element(certificate, 0)[1])[1]
     tag, _, after = _element(certificate, at)
     at = after if tag == _VERSION else at
@@ -116,7 +121,7 @@ def _end_ms(certificate: bytes) -> int:
 
 
 def _element(data: bytes, at: int) -> tuple[int, int, int]:
-    """Tag, begin and end of the element that stands there."""
+    """Return the tag and the content's start and end of the DER element at `at`."""
     tag, size, begin = data[at], data[at + 1], at + 2
     if size & _LONG_SIZE:
         count = size & ~_LONG_SIZE

@@ -1,4 +1,4 @@
-"""A server's certificate as gRPC's own server takes it."""
+"""TLS credentials for the grpcio server."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from elanus.wire.serving.certificates import Certificates, Loaded
 
 
 def credentials_of(certificates: Certificates) -> Any:
-    """They follow the files: gRPC asks for news, on a thread of its own, before each handshake."""
+    """Return credentials that follow reloads. gRPC checks for a new certificate on its thread before each handshake."""
     known = certificates.current
 
     def news() -> Any:
@@ -24,7 +24,7 @@ def credentials_of(certificates: Certificates) -> Any:
 
 
 def subject_of(context: Any) -> str:
-    """Of the certificate that the caller showed; empty: none."""
+    """Return the subject of the client's certificate, or "" if it presented none."""
     (subject,) = context.auth_context().get("x509_subject", (b"",))
     return str(subject, "latin-1")
 

@@ -1,8 +1,8 @@
-"""Milvus's API by gRPC's own server: for who needs gRPC exactly as its library speaks it. No REST.
+"""Milvus's API on the grpcio server, for deployments that need that library's exact behaviour. It has no REST.
 
-Unknown methods end with gRPC's UNIMPLEMENTED, bytes that are no request with INTERNAL, oversized messages with
-RESOURCE_EXHAUSTED. The latter are received up to `RECEIVED_BYTES_MAX`, so that the refusal can say what to do; beyond
-it gRPC itself refuses.
+Unknown methods fail with UNIMPLEMENTED, unparsable requests with INTERNAL, and oversized messages with
+RESOURCE_EXHAUSTED. Oversized messages are still received up to `RECEIVED_BYTES_MAX`, so that the error can say what to
+do; beyond that, gRPC itself rejects them.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _OPTIONS: Final = (
 
 
 class GrpcServer:
-    """One server over one `Frontend`. Start once, stop once."""
+    """A grpcio server for one `Frontend`. Start it once and stop it once."""
 
     def __init__(
         self,
@@ -53,8 +53,11 @@ class GrpcServer:
         observe: Observe,
         connection_age_s_max: float = 0.0,
     ) -> None:
-        """`connection_age_s_max`: a connection of about that age (within a tenth) is asked to end after its calls, so
-        that clients behind a balancer of TCP connections spread anew over the servers there are; 0: never."""
+        """Create the server.
+
+        A connection older than `connection_age_s_max` (with 10% jitter; 0: never) is closed gracefully, so that clients
+        behind a TCP load balancer are redistributed over the current servers.
+        """
         self._server: Any = None
         self._connection_age_s_max = connection_age_s_max
         self._runtime = runtime
@@ -69,17 +72,17 @@ class GrpcServer:
         self._handlers[WATCH] = grpc.unary_stream_rpc_method_handler(self._watch)
 
     def encrypt(self, certificates: Certificates) -> None:
-        """Take TLS alone, except on Unix sockets. Before `start`."""
+        """Require TLS, except on Unix sockets. Call this before `start`."""
         self._credentials = credentials_of(certificates)
 
     def control_access(self, gate: Gate) -> None:
-        """Let nobody call who does not pass here. To be said before the start."""
+        """Check every call with this gate. Call this before `start`."""
         self._calls.gate = gate
 
     async def start(self, addresses: Sequence[str]) -> tuple[int, ...]:
-        """Listen on `host:port` and `unix:/path` addresses; gives the bound ports (1 for a path).
+        """Listen on `host:port` and `unix:/path` addresses and return the bound ports (1 for a path).
 
-        InUseError when an address is taken; then nothing is served.
+        Raises InUseError if an address cannot be bound; nothing is served then.
         """
         options = [*_OPTIONS]
         if self._connection_age_s_max:
@@ -93,8 +96,10 @@ class GrpcServer:
         return ports
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls, let those in flight end within `grace_s`, then cut the rest off. Writes that run on
-        without their client are waited for as long."""
+        """Reject new calls, wait up to `grace_s` for those in flight, and cancel the rest.
+
+        Writes whose client has disconnected get the same grace period.
+        """
         self._health.stopping.set()
         if self._server is None:
             return
@@ -103,7 +108,7 @@ class GrpcServer:
         await self._calls.finish(end_s - self._runtime.clock.monotonic_s())
 
     async def _answer(self, name: str, data: bytes, context: Any) -> bytes:
-        """When the client cancels or hangs up, gRPC cancels this; what changes something runs to its end."""
+        """Handle one call. gRPC cancels this if the client disconnects, but a mutating call runs to completion."""
         if len(data) > REQUEST_BYTES_MAX:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, too_large(len(data)))
         answering = self._calls.answer(name, data, self._caller(context))
@@ -134,7 +139,7 @@ class GrpcServer:
 
 
 class _Dispatch(grpc.GenericRpcHandler):
-    """Finds the handler of a call by its path; None makes gRPC answer UNIMPLEMENTED."""
+    """Looks up a call's handler by path. For None, gRPC returns UNIMPLEMENTED."""
 
     def __init__(self, handlers: dict[str, Any]) -> None:
         self._handlers = handlers

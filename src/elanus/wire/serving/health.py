@@ -1,4 +1,4 @@
-"""`grpc.health.v1`: whether the server serves, asked once or watched."""
+"""The `grpc.health.v1` service: Check and Watch."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ _NOT_SERVING: Final = b"\x08\x02"
 
 
 class Health:
-    """Serving until `stopping` is set."""
+    """Reports SERVING until `stopping` is set."""
 
     def __init__(self) -> None:
         self.stopping = asyncio.Event()
 
     async def check(self, data: bytes, call: Any) -> bytes:
-        """Whether the server serves now."""
+        """Return the current serving status."""
         return _NOT_SERVING if self.stopping.is_set() else _SERVING
 
     async def watch(self, data: bytes, call: Any) -> AsyncIterator[bytes]:
-        """The same at once, and again when the server stops."""
+        """Yield the current serving status, and again when the server stops."""
         if not self.stopping.is_set():
             yield _SERVING
             await self.stopping.wait()

@@ -1,4 +1,4 @@
-"""Milvus's API on one port: gRPC and REST, by the server of `elanus.http`."""
+"""Milvus's gRPC and REST APIs on one port, served by `elanus.http`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from elanus.wire.serving.health import CHECK, WATCH, Health
 
 
 class HttpServer:
-    """As `GrpcServer`, with REST beside it. Start once, stop once."""
+    """Like `GrpcServer`, but also serves REST. Start it once and stop it once."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class HttpServer:
         connection_age_s_max: float = 0.0,
         web_origins: frozenset[str] = frozenset(),
     ) -> None:
-        """`connection_age_s_max`: as for `GrpcServer`. `web_origins`: see `rest.guard`."""
+        """Create the server. See `GrpcServer` for `connection_age_s_max` and `rest.origin_check` for `web_origins`."""
         self._runtime = runtime
         self._calls = Calls(frontend, runtime, report=report, observe=observe)
         self._connection_age_s_max = connection_age_s_max
@@ -60,26 +60,29 @@ class HttpServer:
         self._server = Server(Site(methods, self._respond), report=report, limits=limits)
 
     def encrypt(self, certificates: Certificates) -> None:
-        """Take TLS alone, except on Unix sockets. Before `start`."""
+        """Require TLS, except on Unix sockets. Call this before `start`."""
         self._tls = lambda: certificates.current.context
 
     def control_access(self, gate: Gate) -> None:
-        """Let nobody call who does not pass here. To be said before the start."""
+        """Check every call with this gate. Call this before `start`."""
         self._calls.gate = gate
 
     def offer_backups(self, backups: Backups) -> None:
-        """Serve `elanus backup` and `elanus restore`, too. Before `start`."""
+        """Also serve `elanus backup` and `elanus restore`. Call this before `start`."""
         self._backups = BackupFront(self._runtime, self._calls, backups, self._allowed)
 
     async def _respond(self, request: HttpRequest) -> HttpResponse:
-        """The answer to what is not gRPC."""
+        """Handle a request that is not gRPC."""
         if self._backups is not None and request.target.startswith(PREFIX):
             return await self._backups.respond(request)
         return await self._rest.respond(request)
 
     async def start(self, addresses: Sequence[str], *, shares_port: bool = False) -> tuple[int, ...]:
-        """Listen on `host:port` and `unix:/path` addresses; gives the bound ports (1 for a path). `shares_port`: on
-        ports on which other processes listen, too. InUseError."""
+        """Listen on `host:port` and `unix:/path` addresses and return the bound ports (1 for a path).
+
+        With `shares_port`, other processes may listen on the same ports. Raises InUseError if an address cannot be
+        bound.
+        """
         self._server.tell_time(lambda: self._runtime.clock.now_ms() / 1000)
         if self._connection_age_s_max:
             self._server.limit_age(self._connection_age_s_max, self._runtime.random.uniform)
@@ -98,7 +101,7 @@ class HttpServer:
             raise taken(address) from error
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls, let those in flight end within `grace_s`, then cut the rest off."""
+        """Reject new calls, wait up to `grace_s` for those in flight, and cancel the rest."""
         self._health.stopping.set()
         await self._server.stop(grace_s)
 

@@ -146,8 +146,13 @@ def test_the_suite_rejects(installed: Path, name: str, message: str) -> None:
     ("index_type", "metric", "field", "message"),
     [
         ("HNSW", "MANHATTAN", FIELD, "metric type MANHATTAN comes from another package, and index type HNSW does not"),
-        ("AUTOINDEX", "MANHATTAN", FIELD, "index type AUTOINDEX does not know it: use FLAT or an index type of that"),
-        ("COARSE", "UPSIDE", FIELD, "index type COARSE does not know it"),
+        (
+            "AUTOINDEX",
+            "MANHATTAN",
+            FIELD,
+            "index type AUTOINDEX does not support it: use FLAT or an index type of that",
+        ),
+        ("COARSE", "UPSIDE", FIELD, "index type COARSE does not support it"),
         ("BIN_FLAT", "MANHATTAN", BITS, "metric type MANHATTAN compares dense vectors, not BinaryVector"),
         ("FLAT", "MISSING", FIELD, "metric type MISSING: nowhere:Nothing cannot be loaded: No module named 'nowhere'"),
         ("FLAT", "HOLLOW", FIELD, "metric type HOLLOW: Hollow does not implement a metric of that name"),

@@ -119,7 +119,7 @@ def test_sets_that_pymilvus_packs() -> None:
         ("membership_match(id, {b})", packed([1], in_runs=False), "it takes 2 and type=bloom|roaring"),
         ("membership_match(id, {b}, type=roaring)", [1], "needs a template of bytes"),
         ("membership_match(id, {b}, type=roaring)", b"MRB1", "too short"),
-        ("membership_match(id, {b}, type=bloom)", packed([1], in_runs=False), "not one of version MBF1"),
+        ("membership_match(id, {b}, type=bloom)", packed([1], in_runs=False), "not in the MBF1"),
         ("membership_match(id, {b}, type=roaring)", packed([1], in_runs=False)[:-1], "not as long as its header says"),
         ("id == {b}", b"1", "can only be scalars"),
     ],

@@ -1,4 +1,4 @@
-"""The filter language: text to a typed tree, tree to a mask of the rows on which it is TRUE."""
+"""The filter language: parses text into a typed tree, and evaluates the tree to a mask of the rows where it is TRUE."""
 
 from __future__ import annotations
 

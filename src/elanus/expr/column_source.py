@@ -1,4 +1,4 @@
-"""What a filter runs on: a `Source` of columns, and the two optional things a source may offer to be fast."""
+"""The input of filter evaluation: a `Source` of columns, and two optional capabilities that speed it up."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SHRED_BYTES_MAX: Final = 256 * 1024 * 1024
 
 
 class Source(Protocol):
-    """Rows of one segment. `column` gives the whole column of a field, `row_count` rows long, null-filled if absent."""
+    """The rows of one segment. `column` returns all `row_count` values of a field, null-filled if it is absent."""
 
     @property
     def row_count(self) -> int:
@@ -21,12 +21,12 @@ class Source(Protocol):
         ...
 
     def column(self, field_id: int) -> Column:
-        """All values of one field."""
+        """Return all values of one field."""
         ...
 
 
 class Shreddable(Protocol):
-    """What a `ShredCache` holds."""
+    """A value that can be stored in a `ShredCache`."""
 
     @property
     def nbytes(self) -> int:
@@ -38,10 +38,10 @@ Shredded = TypeVar("Shredded", bound=Shreddable)
 
 
 class ShredCache:
-    """What reads have made of the columns of one immutable source: JSON paths as columns, the group of each row.
-    Bounded in entries and bytes, oldest out first.
+    """A FIFO cache of data derived from one immutable source, such as shredded JSON paths or each row's group.
 
-    Every operation is one dictionary call, so compute threads may share it; at worst an entry is made twice.
+    It is bounded in entries and bytes. Every operation is a single dictionary call, so compute threads may share it; at
+    worst an entry is computed twice.
     """
 
     __slots__ = ("_entries",)
@@ -50,12 +50,12 @@ class ShredCache:
         self._entries: dict[tuple[object, ...], Any] = {}
 
     def get(self, key: tuple[object, ...], kind: type[Shredded]) -> Shredded | None:
-        """The entry of that key, or None."""
+        """Return the entry for `key`, or None."""
         entry = self._entries.get(key)
         return entry if isinstance(entry, kind) else None
 
     def put(self, key: tuple[object, ...], entry: Shreddable) -> None:
-        """Keep an entry, unless it alone is larger than the cache."""
+        """Cache an entry, unless it alone exceeds the size limit."""
         if entry.nbytes > SHRED_BYTES_MAX:
             return
         self._entries[key] = entry
@@ -71,28 +71,28 @@ class ShredCache:
 
 @runtime_checkable
 class ShredSource(Protocol):
-    """A source that never changes and keeps decoded JSON paths."""
+    """An immutable source with a cache of shredded JSON paths."""
 
     @property
     def shreds(self) -> ShredCache:
-        """The cache of this source alone."""
+        """This source's own cache."""
         ...
 
 
 @runtime_checkable
 class SortedSource(Protocol):
-    """A source whose rows ascend by one field, which has no nulls."""
+    """A source whose rows are sorted in ascending order by one field without nulls."""
 
     @property
     def sorted_field_id(self) -> int:
-        """The field; -1 for none."""
+        """The id of the sort field, or -1 if there is none."""
         ...
 
 
 class Scope:
-    """A source, or some rows of it; every mask made in a scope is as long as the scope.
+    """A source, or a selection of its rows. Every mask computed in a scope has the scope's length.
 
-    `trace` collects what answered each leaf, an index's type or `scan`, for those who ask.
+    `trace`, if given, collects how each leaf was evaluated: an index type or `scan`.
     """
 
     __slots__ = ("count", "rows", "source", "trace")
@@ -104,23 +104,23 @@ class Scope:
         self.count = source.row_count if rows is None else len(rows)
 
     def column(self, field_id: int) -> Column:
-        """The field's values in this scope."""
+        """Return the field's values in this scope."""
         column = self.source.column(field_id)
         return column if self.rows is None else column.take(self.rows)
 
     def narrow(self, places: Rows) -> Scope:
-        """The scope of the rows at these places of this one."""
+        """Return the sub-scope of the rows at these offsets within this scope."""
         return Scope(self.source, places if self.rows is None else self.rows[places], self.trace)
 
     def note(self, answered_by: str) -> None:
-        """A leaf was answered."""
+        """Record in the trace how a leaf was evaluated."""
         if self.trace is not None:
             self.trace.append(answered_by)
 
     def is_sorted_by(self, field_id: int) -> bool:
-        """Whether this is a whole source in the order of that field."""
+        """Return whether the scope is a whole source sorted by this field."""
         return self.rows is None and isinstance(self.source, SortedSource) and self.source.sorted_field_id == field_id
 
     def full(self, value: bool) -> Mask:
-        """A mask with one value everywhere."""
+        """Return a mask filled with `value`."""
         return np.full(self.count, value, np.bool_)

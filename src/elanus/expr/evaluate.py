@@ -1,8 +1,8 @@
-"""Run a bound filter over a source: TRUE rows only, one vectorised pass per leaf.
+"""Evaluates a bound filter over a source, computing only the TRUE rows, with one vectorized pass per leaf.
 
-Trees are in negation normal form, so the TRUE rows of `And` and `Or` follow from the TRUE rows of their children.
-Children come cheapest first, those that an index answers before all others; once few rows are left to decide, the next
-child sees only those.
+Trees are in negation normal form, so the TRUE rows of `And` and `Or` follow from those of their children. Indexed
+children run first, then the others from cheapest to most expensive. Once few rows are undecided, the next child is
+evaluated on those rows only.
 """
 
 from __future__ import annotations
@@ -35,22 +35,22 @@ def evaluate(
     among: Mask | None = None,
     trace: list[str] | None = None,
 ) -> Mask:
-    """Mask of the rows of `source` (or of `rows`, in their order) on which `filter` is TRUE, those of `among` only.
+    """Return the mask of the rows where `filter` is TRUE, over all of `source` or over `rows` in their order.
 
-    `chance` is needed by filters with `random_sample`, which keeps a share of the rows that pass the rest. `trace` is
-    told what answered each leaf.
+    `among` further restricts the result. `chance` is required by `random_sample`, which keeps a fraction of the rows
+    that pass the rest. `trace` receives how each leaf was evaluated.
     """
     scope = Scope(source, rows, trace)
     mask = scope.full(True) if filter.root is None else _true_rows(filter.root, scope)
     mask = mask if among is None else mask & among
     if filter.sample is None:
         return mask
-    check(chance is not None, "random_sample needs a source of chance")
+    check(chance is not None, "random_sample needs a random number generator")
     return _sampled(mask, filter, chance) if chance is not None else mask
 
 
 def effort(filter: Filter, source: Source) -> float:
-    """About what `evaluate` takes over all rows, in numeric comparisons."""
+    """Estimate the cost of `evaluate` over all rows, in numeric comparisons."""
     return 0.0 if filter.root is None else _effort(filter.root, Scope(source, None))
 
 
@@ -91,13 +91,13 @@ def _truth(leaf: Leaf, scope: Scope) -> Truth:
 
 
 def element_mask(leaf: MatchElements, source: Source) -> Mask:
-    """Which elements of all rows, row after row, pass."""
+    """Return the mask of matching elements over all rows, in row order."""
     elements = ElementSource(Scope(source, None), leaf.operand.field_id)
     return _true_rows(leaf.predicate, Scope(elements, None))
 
 
 def element_places(leaf: MatchElements, source: Source, rows: Rows) -> pa.Array:
-    """For each of these rows the places of its elements that pass, ascending, as large_list<int64>."""
+    """Return the ascending indexes of each row's matching elements, as large_list<int64>."""
     elements = ElementSource(Scope(source, rows), leaf.operand.field_id)
     passing = _true_rows(leaf.predicate, Scope(elements, None))
     counts = elements.counts(passing)
@@ -141,15 +141,14 @@ def _any(children: tuple[Tree, ...], scope: Scope) -> Mask:
 
 
 class _Step(NamedTuple):
-    """A child, and how an index answers it where one does."""
+    """A child, and its index lookup if it has one."""
 
     child: Tree
     lookup: Lookup | None
 
 
 def _ordered(children: tuple[Tree, ...], scope: Scope) -> list[_Step]:
-    """Children in the order in which they are evaluated: answers of indexes, those of few rows first; then the rest as
-    it stands, which is cheapest first."""
+    """Order the children for evaluation: indexed ones by estimated row count, then the rest, cheapest first."""
     steps = [_Step(child, lookup_of(child, scope)) for child in children]
     return sorted(steps, key=lambda step: scope.count + 1 if step.lookup is None else step.lookup.row_estimate)
 
@@ -161,12 +160,15 @@ def _step(step: _Step, scope: Scope) -> Mask:
 
 
 def _share(child: Tree) -> int:
-    """A child is given the remaining rows alone once they are at most one in this many."""
+    """Return n such that the child runs on just the undecided rows once they are at most 1/n of the scope."""
     return _CHEAP_SHARE if cost(child) <= _CHEAP else _DEAR_SHARE
 
 
 def _sampled(mask: Mask, filter: Filter, chance: Random) -> Mask:
-    """Keep max(1, floor(n * p)) of the n TRUE rows; alone and above one half, drop max(1, floor(n * (1 - p)))."""
+    """Keep max(1, floor(n * p)) of the n TRUE rows.
+
+    If there is no other predicate and p > 0.5, drop max(1, floor(n * (1 - p))) rows instead.
+    """
     candidates = np.flatnonzero(mask)
     share = 0.0 if filter.sample is None else filter.sample
     count = len(candidates)

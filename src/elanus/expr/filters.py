@@ -1,4 +1,4 @@
-"""The entry: filter text to a `Filter`, memoised; and what can be read off a filter without running it."""
+"""The entry point: cached parsing of filter text into a `Filter`, and static analysis of filters."""
 
 from __future__ import annotations
 
@@ -40,27 +40,30 @@ from elanus.model.index import CastPath
 from elanus.model.schema import CollectionSchema
 
 MEMO_ENTRIES_MAX: Final = 1024
-"""Bound filters that are kept, and parse trees that are kept, each."""
+"""The number of entries in each of the bound filter and parse tree caches."""
 MEMO_TEXT_CHARACTERS_MAX: Final = 8192
-"""Longest text, and longest text with its templates, that is one of these."""
+"""The longest text, or text plus templates, that those caches hold."""
 LONG_CHARACTERS_MAX: Final = 32 * MIB
-"""Characters of all longer filters that are kept, templates included. One read binds its filter at the proxy, at the
-delegator and at query nodes, which may be one process."""
+"""The total characters, including templates, in the cache of longer filters.
+
+A read binds its filter at the proxy, the delegator and the query nodes, which may all be in one process.
+"""
 _CHARACTER_US: Final = 2.0
 _TEMPLATE_VALUE_US: Final = 0.2
 
 
 class _Request(tuple[str, int, str, tuple[CastPath, ...], bytes]):
-    """A filter to be bound: its text, the identity of its schema, its zone, its casts, and what tells its templates
-    apart. Equal ones have the same outcome. Whoever keeps one keeps the very schema alive, so that its identity is not
-    used again."""
+    """The cache key of a filter: its text, schema identity, time zone, casts and template key.
+
+    Equal keys bind to equal filters. A key holds a reference to its schema, so the schema's id cannot be reused.
+    """
 
     schema: CollectionSchema
     templates: Mapping[str, object]
 
     @property
     def size(self) -> int:
-        """Characters of the text and its templates."""
+        """The length of the text plus its templates."""
         return len(self[0]) + len(self[4])
 
 
@@ -71,11 +74,11 @@ def parse_filter(
     timezone: str = "UTC",
     casts: tuple[CastPath, ...] = (),
 ) -> Filter:
-    """Parse, bind and type `text`; blank text matches every row. Raises FilterError.
+    """Parse, bind and type-check a filter. Blank text matches every row. Raises FilterError if it is invalid.
 
-    `templates` maps names to bool, int, float, str or lists (or NumPy arrays) of those. `timezone` is the IANA zone of
-    ISO literals without an offset. At the paths of `casts` strings are compared as the numbers that they spell. Filters
-    and, for other template values, parse trees are kept.
+    `templates` maps names to bool, int, float, str, or lists or NumPy arrays of those. `timezone` is the IANA zone of
+    ISO literals without an offset. At the paths in `casts`, numeric strings are compared as numbers. Bound filters are
+    cached, and so are parse trees, for reuse with other template values.
     """
     told = template_key(templates) if templates else b""
     request = _Request((text, id(schema), timezone, casts, told))
@@ -91,7 +94,7 @@ async def parse_weighed(
     timezone: str = "UTC",
     casts: tuple[CastPath, ...] = (),
 ) -> Filter:
-    """`parse_filter`, on a thread where the text or its templates are long."""
+    """Run `parse_filter`, on a thread if the text or its templates are long."""
     cost_us = _CHARACTER_US * len(text)
     if templates:
         cost_us += _TEMPLATE_VALUE_US * sum(len(value) for value in templates.values() if isinstance(value, Sized))
@@ -100,19 +103,21 @@ async def parse_weighed(
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)
 def kept_filter(request: _Request) -> Filter:
-    """The filter of a request, bound once."""
+    """Bind a filter, caching the result."""
     return _bound(request)
 
 
 class _LongFilters:
-    """Filters of long texts, bounded in characters, oldest out first. Every operation is one dictionary call, so that
-    threads may share it; at worst a filter is bound twice."""
+    """A FIFO cache of long filters, bounded in characters.
+
+    Every operation is a single dictionary call, so threads may share it; at worst a filter is bound twice.
+    """
 
     def __init__(self) -> None:
         self._filters: dict[_Request, Filter] = {}
 
     def of(self, request: _Request) -> Filter:
-        """The filter of a request."""
+        """Return the bound filter, binding it on a miss."""
         known = self._filters.get(request)
         if known is not None:
             return known
@@ -130,7 +135,7 @@ _LONG_FILTERS: Final = _LongFilters()
 
 @lru_cache(maxsize=MEMO_ENTRIES_MAX)
 def parsed_tree(text: str) -> Node | None:
-    """The parse tree of a text, made once."""
+    """Parse a filter, caching the result."""
     return parse(text)
 
 
@@ -180,8 +185,9 @@ def _field_ids(tree: Tree) -> frozenset[int]:
 
 
 def template_key(templates: Mapping[str, object]) -> bytes:
-    """What tells template values apart, their types included; longer than any that is kept where it has no form, which
-    binding refuses with the reason.
+    """Return a cache key for the template values and their types.
+
+    Values that cannot be encoded get a key too long for the cache; binding then rejects them with the reason.
     """
     try:
         return msgspec.msgpack.encode(dict(templates), enc_hook=_plain, order="deterministic") if templates else b""
@@ -199,22 +205,21 @@ KeyValues = npt.NDArray[np.int64] | list[str]
 
 
 def primary_key_values(filter: Filter, schema: CollectionSchema, *, exact: bool = False) -> KeyValues | None:
-    """`field_values` of the primary key."""
+    """Return `field_values` for the primary key."""
     return field_values(filter, schema.primary.field_id, exact=exact)
 
 
 def field_values(filter: Filter, field_id: int, *, exact: bool = False) -> KeyValues | None:
-    """`named_values` with strings as a list."""
+    """Return `named_values`, with strings as a list."""
     values = named_values(filter, field_id, exact=exact)
     return values if values is None or isinstance(values, np.ndarray) else list(values.to_pylist())
 
 
 def named_values(filter: Filter, field_id: int, *, exact: bool = False) -> Values | None:
-    """Values of an integer or VARCHAR field outside of which `filter` is never TRUE, ascending and distinct; None if
-    it does not name them.
+    """Return the sorted distinct values that `filter` restricts an integer or VARCHAR field to, or None.
 
-    With `exact`, only a filter that is nothing but `field == v` or `field in [...]` answers; otherwise the filter
-    still has to be evaluated on the rows with these values.
+    With `exact`, the whole filter must be `field == v` or `field in [...]`. Otherwise the filter still has to be
+    evaluated on the rows with these values.
     """
     root = filter.root
     if exact and filter.sample is not None:

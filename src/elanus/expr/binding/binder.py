@@ -1,7 +1,6 @@
-"""From a parse tree and a schema to a bound tree: names become fields, constant expressions are computed, templates
-filled in, types checked.
+"""Binds a parse tree to a schema: resolves names, folds constants, substitutes templates and checks types.
 
-Error messages are Milvus's to the letter, misspellings included, where clients compare them.
+Error messages that clients compare match Milvus's exactly, including its misspellings.
 """
 
 from __future__ import annotations
@@ -58,8 +57,11 @@ _BLANKS: Final = re.compile(r"""("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|\s+""")
 
 
 class Context(NamedTuple):
-    """What a filter's names and literals mean. `zone`: the time zone of ISO times that name none. `casts`: JSON paths
-    at which strings such as "12" are compared as numbers."""
+    """The context that a filter is bound in.
+
+    `zone` is the time zone of ISO literals without an offset. `casts` are the JSON paths at which strings such as "12"
+    are compared as numbers.
+    """
 
     schema: CollectionSchema
     templates: Mapping[str, object]
@@ -68,7 +70,7 @@ class Context(NamedTuple):
 
 
 def bind(node: parse_tree.Node, text: str, context: Context) -> Term:
-    """The bound term of a whole filter. Raises FilterError with the bare reason."""
+    """Bind a whole filter. Raises FilterError with just the reason, without the filter's text."""
     return _Binder(text, context).term(node)
 
 
@@ -84,7 +86,7 @@ class _Binder:
         self._struct = ""
 
     def term(self, node: parse_tree.Node) -> Term:
-        """The bound term of one node."""
+        """Bind one node."""
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise FilterError(f"expression nests deeper than {DEPTH_MAX} levels")
@@ -93,7 +95,7 @@ class _Binder:
         return result
 
     def packed(self, node: parse_tree.Node) -> bytes | None:
-        """The bytes of a template; None for any other node."""
+        """Return the value of a template that holds bytes, or None for any other node."""
         value = template_object(node.name, self._templates) if isinstance(node, parse_tree.Template) else None
         return value if isinstance(value, bytes) else None
 
@@ -143,7 +145,7 @@ class _Binder:
         raise FilterError(f"invalid expression: {self.source(node)}")
 
     def source(self, node: parse_tree.Node) -> str:
-        """The node's text as ANTLR gives it back: without blanks, except in strings."""
+        """Return the node's text as ANTLR reports it: without whitespace outside strings."""
         return _BLANKS.sub(r"\1", self._text[node.start : node.end])
 
     def _list_item(self, node: parse_tree.Node) -> object:
@@ -261,7 +263,7 @@ class _Binder:
         return Predicate(negate(tree) if node.negated else tree)
 
     def worded(self, node: parse_tree.Node) -> Term:
-        """The bound term of a node whose words are asked for: the only question to a TEXT field."""
+        """Bind the target of a text match, the only context in which a TEXT field is allowed."""
         if not isinstance(node, parse_tree.Name):
             return self.term(node)
         self._refuse_names(node)
@@ -290,7 +292,7 @@ class _Binder:
         return Predicate(Exists(operand))
 
     def _nullable(self, node: parse_tree.Name | parse_tree.Part | parse_tree.StructPart) -> Operand:
-        """What may be null. An array of structs is where its parts are."""
+        """Bind the operand of IS NULL. A struct array is null exactly where its sub-fields are."""
         if isinstance(node, parse_tree.Name) and not node.path and not self._struct and self.names.is_struct(node.name):
             return self.names.counted(node.name)[0]
         operand = self.term(node)
@@ -313,17 +315,19 @@ class _Binder:
 
     @contextmanager
     def elements_of(self, struct: str) -> Iterator[None]:
-        """Within it, `$[part]` means a part of that struct array's elements, and fields cannot be named."""
+        """Bind `$[part]` to this struct array's sub-fields within the block, and reject field names there."""
         if self._struct:
-            raise FilterError("nested ElementFilter is not supported, and so are MATCH_* in one another")
+            raise FilterError("nested ElementFilter is not supported, and neither is nested MATCH_*")
         self._struct = struct
         yield
         self._struct = ""
 
 
 def _refuse_limiters(part: Predicate, operator: str) -> None:
-    """`random_sample` and `element_filter` are applied to the rows that the rest of the filter leaves, so they can only
-    be the last part of an `and`."""
+    """Reject a misplaced `random_sample` or `element_filter`.
+
+    They apply to the rows that pass the rest of the filter, so they must be the last operand of an `and`.
+    """
     for is_there, name in ((part.sample is not None, "random sample"), (part.elements is not None, "element filter")):
         if is_there and operator == "or":
             raise FilterError(f"{name} expression cannot be used in logical and expression")
@@ -332,8 +336,10 @@ def _refuse_limiters(part: Predicate, operator: str) -> None:
 
 
 def _merge_equalities(trees: list[Tree]) -> list[Tree]:
-    """`f == 1 or f == 2 or …` as one set per field. Comparisons of JSON paths and array elements stay as they are: they
-    follow other rules than sets do."""
+    """Rewrite `f == 1 or f == 2 or …` as one IN per field.
+
+    Comparisons of JSON paths and array elements are left alone, because their semantics differ from those of IN.
+    """
     groups: dict[Operand, list[Compare]] = {}
     for tree in trees:
         if isinstance(tree, Compare) and tree.operator == "==" and _is_mergeable(tree.operand):

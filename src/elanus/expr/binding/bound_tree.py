@@ -1,8 +1,8 @@
-"""Bound filters: typed, constants folded, negations pushed down to the leaves.
+"""Bound filter trees: typed, with constants folded and negations pushed down to the leaves.
 
-A bound tree is in negation normal form: `And` and `Or` above, leaves or `Not(leaf)` below. Kleene logic obeys
-De Morgan's laws, so the push is exact; and because nothing above a leaf negates, the rows on which a tree is TRUE
-are the intersection or union of the rows on which its children are TRUE. Only leaves know of UNKNOWN.
+A bound tree is in negation normal form: `And` and `Or` nodes above leaves or `Not(leaf)`. Kleene's three-valued logic
+obeys De Morgan's laws, so the pushdown is exact. Since nothing above a leaf negates, a node's TRUE rows are the
+intersection or union of its children's TRUE rows, and only leaves deal with UNKNOWN.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from elanus.text.matching import TextTest
 
 _ELEMENT_COST: Final = 10
 _TEXT_COST: Final = 1000
-"""Of a text that is analysed."""
+"""Cost of analyzing one text."""
 
 
 class OperandKind(Enum):
-    """What a name in a filter stands for."""
+    """The kind of value that a name in a filter refers to."""
 
     FIELD = "field"
     ELEMENT = "array element"
@@ -36,9 +36,9 @@ class OperandKind(Enum):
 
 
 class Operand(msgspec.Struct, frozen=True):
-    """A named thing with one value per row: a field, one element of an ARRAY field, or a path in a JSON field.
+    """A named value per row: a field, one element of an ARRAY field, or a path in a JSON field.
 
-    `numeric_texts`: strings at the path that spell a number are that number where numbers are compared.
+    With `numeric_texts`, numeric strings at the path count as numbers in numeric comparisons.
     """
 
     kind: OperandKind
@@ -87,7 +87,7 @@ class Arithmetic(msgspec.Struct, frozen=True, eq=False):
 
 
 class LengthCompare(msgspec.Struct, frozen=True, eq=False):
-    """`array_length(operand) operator value`; `operand` may be a list of vectors, whose elements have `width` bytes."""
+    """`array_length(operand) operator value`. For a vector array, `width` is the size of an element in bytes."""
 
     operand: Operand
     operator: str
@@ -137,19 +137,19 @@ class Like(msgspec.Struct, frozen=True, eq=False):
 
 
 class IsNull(msgspec.Struct, frozen=True, eq=False):
-    """The whole field has no value."""
+    """`operand is null`."""
 
     operand: Operand
 
 
 class Exists(msgspec.Struct, frozen=True, eq=False):
-    """A JSON path leads to something that is not empty."""
+    """`exists operand`: the JSON path has a non-empty value."""
 
     operand: Operand
 
 
 class Contains(msgspec.Struct, frozen=True, eq=False):
-    """An ARRAY or JSON array holds all (`every`) or at least one of `values`."""
+    """An ARRAY or JSON array contains all (`every`) or at least one of `values`."""
 
     operand: Operand
     values: tuple[Any, ...]
@@ -157,21 +157,21 @@ class Contains(msgspec.Struct, frozen=True, eq=False):
 
 
 class Spatial(msgspec.Struct, frozen=True, eq=False):
-    """A GEOMETRY field passes a test."""
+    """A spatial predicate on a GEOMETRY field."""
 
     operand: Operand
     test: SpatialTest
 
 
 class Member(msgspec.Struct, frozen=True, eq=False):
-    """The value of a field is a member of a packed set."""
+    """`membership_match`: the field's value is in a Bloom filter or Roaring bitmap."""
 
     operand: Operand
     members: BloomFilter | RoaringBitmap
 
 
 class MatchText(msgspec.Struct, frozen=True, eq=False):
-    """The words of a VARCHAR field, as its analyzer finds them, pass a test."""
+    """A text or phrase match on the terms that the field's analyzer produces."""
 
     operand: Operand
     analyzer: Analyzer
@@ -179,7 +179,7 @@ class MatchText(msgspec.Struct, frozen=True, eq=False):
 
 
 class Quantity(Enum):
-    """How many elements of a struct array must pass, beside `MatchElements.threshold`."""
+    """How the number of matching struct elements must relate to `MatchElements.threshold`."""
 
     ALL = "all"
     AT_LEAST = "at least"
@@ -188,9 +188,9 @@ class Quantity(Enum):
 
 
 class MatchElements(msgspec.Struct, frozen=True, eq=False):
-    """So many elements of a struct array pass `predicate`, whose operands are the parts of one element.
+    """A quantified predicate over a struct array. The operands of `predicate` are sub-fields of one element.
 
-    `operand` is one of the parts, by which the elements are counted.
+    `operand` is the sub-field used to count the elements.
     """
 
     operand: Operand
@@ -225,13 +225,13 @@ class Not(msgspec.Struct, frozen=True, eq=False):
 
 
 class And(msgspec.Struct, frozen=True, eq=False):
-    """Two or more children, cheapest first."""
+    """A conjunction of two or more children, cheapest first."""
 
     children: tuple[Tree, ...]
 
 
 class Or(msgspec.Struct, frozen=True, eq=False):
-    """Two or more children, cheapest first."""
+    """A disjunction of two or more children, cheapest first."""
 
     children: tuple[Tree, ...]
 
@@ -240,11 +240,11 @@ Tree: TypeAlias = Always | Leaf | Not | And | Or
 
 
 class Filter(msgspec.Struct, frozen=True, eq=False):
-    """A filter ready to run. `root` None matches every row.
+    """A bound filter, ready to evaluate. A `root` of None matches every row.
 
-    `sample` keeps that share of the rows on which `root` is TRUE. `elements` is the leaf of `root` that was written as
-    `element_filter`: of the rows found, only the elements that pass it are meant. `cache_key` names the filter's result
-    on immutable data; None where the result is not a function of the data.
+    `sample` is the fraction of the matching rows to keep. `elements` is the leaf of `root` that was written as
+    `element_filter`: the result consists only of the elements that match it. `cache_key` identifies the filter's result
+    on immutable data; it is None if the result is not deterministic.
     """
 
     text: str
@@ -256,7 +256,7 @@ class Filter(msgspec.Struct, frozen=True, eq=False):
 
 
 def operands(tree: Tree) -> tuple[Operand, ...]:
-    """Every operand named in `tree`."""
+    """Return all operands in `tree`."""
     match tree:
         case And(children) | Or(children):
             return tuple(operand for child in children for operand in operands(child))
@@ -272,7 +272,7 @@ def operands(tree: Tree) -> tuple[Operand, ...]:
 
 
 def is_exact(tree: Tree) -> bool:
-    """Whether it is never true or false by mistake, as a Bloom filter may be."""
+    """Return whether the tree never gives a wrong result, as a Bloom filter's false positives would."""
     match tree:
         case And(children) | Or(children):
             return all(map(is_exact, children))
@@ -284,7 +284,7 @@ def is_exact(tree: Tree) -> bool:
 
 
 def cost(tree: Tree) -> int:
-    """Rough price of one row, in numeric comparisons."""
+    """Estimate the cost per row, in numeric comparisons."""
     match tree:
         case And(children) | Or(children):
             return sum(cost(child) for child in children)
@@ -314,7 +314,7 @@ def _operand_cost(operand: Operand) -> int:
 
 
 def negate(tree: Tree) -> Tree:
-    """NOT `tree`, pushed down to the leaves."""
+    """Return NOT `tree`, with the negation pushed down to the leaves."""
     match tree:
         case Always(value):
             return Always(not value)
@@ -328,7 +328,7 @@ def negate(tree: Tree) -> Tree:
 
 
 def conjunction(terms: list[Tree]) -> Tree:
-    """AND of the terms: nested ones spliced in, constants gone, cheapest first."""
+    """Return the AND of the terms, flattened, with constants folded and the cheapest first."""
     children: list[Tree] = []
     for term in terms:
         if isinstance(term, And):
@@ -341,7 +341,7 @@ def conjunction(terms: list[Tree]) -> Tree:
 
 
 def disjunction(terms: list[Tree]) -> Tree:
-    """OR of the terms: nested ones spliced in, constants gone, cheapest first."""
+    """Return the OR of the terms, flattened, with constants folded and the cheapest first."""
     children: list[Tree] = []
     for term in terms:
         if isinstance(term, Or):

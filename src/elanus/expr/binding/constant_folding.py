@@ -1,6 +1,6 @@
-"""Constants of the filter language: folding at parse time, narrowing to a column's type, and how messages show them.
+"""Filter constants: folding at bind time, casting to a column's type, and formatting for error messages.
 
-Integers are 64 bits and wrap; `/` truncates toward zero and `%` takes the dividend's sign, as in Go and C.
+Integers are 64-bit and wrap around. `/` truncates toward zero and `%` takes the dividend's sign, as in Go and C.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ COMPARISONS: Final[dict[str, Callable[[Any, Any], Any]]] = {
 FLIPPED: Final = {"==": "==", "!=": "!=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 ARITHMETIC_NAMES: Final = {"+": "add", "-": "subtract", "*": "multiply", "/": "divide", "%": "modulo"}
 BITWISE: Final[dict[str, Callable[[Any, Any], Any]]] = {"&": operator.and_, "|": operator.or_, "^": operator.xor}
-"""Integers only."""
+"""Bitwise operators, defined for integers only."""
 
 
 def wrap(value: int) -> int:
-    """`value` as a signed 64-bit integer."""
+    """Wrap `value` to a signed 64-bit integer."""
     return (value + (1 << 63)) % (1 << 64) - (1 << 63)
 
 
 def is_number(value: object) -> bool:
-    """An int or float, not a bool."""
+    """Return whether `value` is an int or float, excluding bool."""
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
 def type_of(value: object) -> DataType:
-    """The type a literal has in messages."""
+    """Return the type of a literal, as reported in error messages."""
     match value:
         case bool():
             return DataType.BOOL
@@ -54,7 +54,7 @@ def type_of(value: object) -> DataType:
 
 
 def shown(value: object) -> str:
-    """A constant as Milvus's messages print it: `int64_val:5`."""
+    """Format a constant as Milvus's messages do: `int64_val:5`."""
     match value:
         case bool():
             return f"bool_val:{str(value).lower()}"
@@ -70,7 +70,7 @@ def shown(value: object) -> str:
 
 
 def cast(value: object, data_type: DataType) -> Any:
-    """`value` narrowed to `data_type`, or FilterError; np.float32 for FLOAT, unchanged for JSON."""
+    """Cast `value` to `data_type`: np.float32 for FLOAT, unchanged for JSON. Raises FilterError on a mismatch."""
     if data_type is DataType.JSON:
         return value
     if data_type is DataType.BOOL and isinstance(value, bool):
@@ -88,7 +88,7 @@ def cast(value: object, data_type: DataType) -> Any:
 
 
 def fold_comparison(left: Any, symbol: str, right: Any, text: str) -> bool:
-    """`left symbol right` between constants."""
+    """Evaluate a comparison between two constants."""
     ordered = (is_number(left) and is_number(right)) or (isinstance(left, str) and isinstance(right, str))
     equality = symbol in ("==", "!=") and isinstance(left, bool) and isinstance(right, bool)
     if not ordered and not equality:
@@ -99,7 +99,7 @@ def fold_comparison(left: Any, symbol: str, right: Any, text: str) -> bool:
 
 
 def fold_arithmetic(left: Any, symbol: str, right: Any) -> int | float:
-    """`left symbol right` between constants."""
+    """Evaluate an arithmetic operation between two constants."""
     if symbol in BITWISE:
         return int(BITWISE[symbol](bits_of(left), bits_of(right)))
     if not is_number(left) or not is_number(right):
@@ -117,7 +117,7 @@ def fold_arithmetic(left: Any, symbol: str, right: Any) -> int | float:
 
 
 def bits_of(value: object) -> int:
-    """An operand of a bitwise operation. Raises FilterError unless it is an integer."""
+    """Return the operand of a bitwise operation. Raises FilterError unless it is an integer."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise FilterError("bitwise operations can only apply on integer types")
     return value

@@ -1,7 +1,7 @@
-"""Function calls of the filter language: by name to what they check and mean.
+"""The functions of the filter language: their signatures, checks and binding.
 
-A name is all lower or all UPPER case. What takes another number of arguments than written is refused when it is bound;
-a function that does not exist, as in Milvus, only when the filter would run.
+A function name is all lower case or all upper case. A wrong argument count is a bind error. An unknown function gets
+the error that Milvus reports when the filter runs.
 """
 
 from __future__ import annotations
@@ -40,37 +40,40 @@ SLOP_MAX: Final = (1 << 32) - 1
 
 
 class Binder(Protocol):
-    """What binds the arguments."""
+    """The part of the binder that functions use to bind their arguments."""
 
     @property
     def names(self) -> Names:
-        """The schema's names."""
+        """The name resolver of the schema."""
         ...
 
     def term(self, node: parse_tree.Node) -> Term:
-        """The bound term of a node."""
+        """Bind one node."""
         ...
 
     def worded(self, node: parse_tree.Node) -> Term:
-        """The same of a node whose words are asked for: the only question to a TEXT field."""
+        """Bind the target of a text match, the only context in which a TEXT field is allowed."""
         ...
 
     def packed(self, node: parse_tree.Node) -> bytes | None:
-        """The bytes of a template; None for any other node."""
+        """Return the value of a template that holds bytes, or None for any other node."""
         ...
 
     def source(self, node: parse_tree.Node) -> str:
-        """The node's text."""
+        """Return the node's source text."""
         ...
 
     def elements_of(self, struct: str) -> AbstractContextManager[None]:
-        """Within it `$[part]` can be bound."""
+        """Allow `$[part]` of this struct array within the block."""
         ...
 
 
 class _Function(NamedTuple):
-    """`option`: the name of what must (`is_optional`: may) be given as `name=value` behind the arguments.
-    `further_count`: arguments that may follow."""
+    """A function's signature and binder.
+
+    `option` names the `name=value` argument that must follow the positional ones, unless `is_optional`. `further_count`
+    is the number of optional positional arguments.
+    """
 
     argument_count: int
     bind: Callable[[Binder, parse_tree.Call], Term]
@@ -79,14 +82,14 @@ class _Function(NamedTuple):
     further_count: int = 0
 
     def takes(self, node: parse_tree.Call) -> bool:
-        """Whether it is called as it should be."""
+        """Return whether the call matches the signature."""
         option = folded(node.option_name)
         counts = range(self.argument_count, self.argument_count + self.further_count + 1)
         return len(node.arguments) in counts and (option == self.option or (self.is_optional and not option))
 
 
 def call(binder: Binder, node: parse_tree.Call) -> Term:
-    """The bound term of a call. Raises FilterError."""
+    """Bind a function call. Raises FilterError if it is invalid."""
     name = folded(node.name)
     if name in _NOT_SERVED:
         raise FilterError(f"{name} is not supported yet: {binder.source(node)}")
@@ -105,7 +108,7 @@ def call(binder: Binder, node: parse_tree.Call) -> Term:
 
 
 def folded(word: str) -> str:
-    """A keyword in lower case; mixed case stays what it is."""
+    """Convert an upper-case keyword to lower case. Mixed case is left unchanged."""
     return word.lower() if word.isupper() else word
 
 
@@ -160,7 +163,7 @@ def _string_argument(binder: Binder, node: parse_tree.Call) -> Operand:
     return operand
 
 
-# --- packed sets ----------------------------------------------------------------------------------------------------
+# --- membership_match -----------------------------------------------------------------------------------------------
 def _membership(binder: Binder, node: parse_tree.Call) -> Term:
     operand, data = binder.term(node.arguments[0]), binder.packed(node.arguments[1])
     kind = node.option.name if isinstance(node.option, parse_tree.Name) else ""
@@ -178,7 +181,7 @@ def _membership(binder: Binder, node: parse_tree.Call) -> Term:
     raise FilterError(f"membership_match with type={kind} is not supported on {operand.data_type.label}")
 
 
-# --- words of texts -------------------------------------------------------------------------------------------------
+# --- text match -----------------------------------------------------------------------------------------------------
 def _text_match(binder: Binder, node: parse_tree.Call) -> Term:
     operand, analyzer, text = _text_arguments(binder, node)
     count_min = 1 if node.option is None else _integer(binder, node.option)
@@ -209,7 +212,7 @@ def _phrase_match(binder: Binder, node: parse_tree.Call) -> Term:
 
 
 def _text_arguments(binder: Binder, node: parse_tree.Call) -> tuple[Operand, Analyzer, str]:
-    """The field, its analyzer, and the words that are asked for."""
+    """Return a text match's field, its analyzer and the query text."""
     name = node.arguments[0]
     field = binder.names.field(name.name) if isinstance(name, parse_tree.Name) and not name.path else None
     operand = binder.worded(name)
@@ -224,7 +227,7 @@ def _text_arguments(binder: Binder, node: parse_tree.Call) -> tuple[Operand, Ana
 
 
 def _integer(binder: Binder, node: parse_tree.Node) -> int | None:
-    """A constant that is written in the filter; None if it is none, or no integer."""
+    """Return the value of an integer constant written in the filter, or None for anything else."""
     try:
         term = binder.term(node)
     except FilterError:
@@ -235,7 +238,7 @@ def _integer(binder: Binder, node: parse_tree.Node) -> int | None:
 
 # --- elements of struct arrays --------------------------------------------------------------------------------------
 def _elements(quantity: Quantity, least: int, *, is_limiter: bool = False) -> Callable[[Binder, parse_tree.Call], Term]:
-    """A predicate over the elements of a struct array; `least` is the smallest threshold that makes sense."""
+    """Return a binder for a struct array quantifier. `least` is the smallest valid threshold."""
 
     def bind(binder: Binder, node: parse_tree.Call) -> Term:
         struct, threshold = node.arguments[0], least

@@ -1,4 +1,4 @@
-"""What a bound sub-expression can be, and how names and templates become one.
+"""The kinds of bound sub-expression (terms), and the resolution of names and templates.
 
 A term is a constant, an operand (one value per row), arithmetic on an operand, an array's length, or a predicate.
 """
@@ -34,7 +34,7 @@ class Constant(msgspec.Struct, frozen=True):
 
 
 class ArithmeticTerm(msgspec.Struct, frozen=True):
-    """`operand symbol constant`; `is_reversed` for `constant symbol operand`, which nothing can be made of."""
+    """`operand symbol constant`. `is_reversed` marks `constant symbol operand`, which cannot be compared."""
 
     operand: Operand
     symbol: str
@@ -43,7 +43,7 @@ class ArithmeticTerm(msgspec.Struct, frozen=True):
 
 
 class LengthTerm(msgspec.Struct, frozen=True):
-    """`array_length(operand)`; `width` as in `LengthCompare`."""
+    """`array_length(operand)`, with `width` as in `LengthCompare`."""
 
     operand: Operand
     width: int = 0
@@ -69,8 +69,11 @@ class ShiftedTerm(msgspec.Struct, frozen=True):
 
 
 class Predicate(msgspec.Struct, frozen=True):
-    """A truth value per row; `sample` is set once `random_sample` was and-ed to it (`tree` None: nothing else was),
-    `elements` once `element_filter` was, which is part of `tree` too."""
+    """A boolean expression over rows.
+
+    `sample` is set if it is and-ed with `random_sample`; `tree` is None if there is nothing else. `elements` is set if
+    it is and-ed with `element_filter`, which is also part of `tree`.
+    """
 
     tree: Tree | None
     sample: float | None = None
@@ -81,7 +84,7 @@ Term: TypeAlias = Constant | Operand | ArithmeticTerm | LengthTerm | TimeTerm | 
 
 
 def label(term: Term) -> str:
-    """The term's type in messages."""
+    """Return the term's type name for error messages."""
     match term:
         case Constant(value):
             return type_of(value).label
@@ -102,14 +105,14 @@ class Names:
     __slots__ = ("_casts", "_dynamic", "_fields", "_structs")
 
     def __init__(self, schema: CollectionSchema, casts: Sequence[CastPath] = ()) -> None:
-        """`casts`: paths whose strings are compared as the numbers that they spell."""
+        """`casts` are the JSON paths whose numeric strings are compared as numbers."""
         self._casts = frozenset((cast.field_id, cast.path) for cast in casts)
         self._fields = {field.name: field for field in schema.fields}
         self._structs = frozenset(struct.name for struct in schema.structs)
         self._dynamic = schema.dynamic
 
     def resolve(self, node: parse_tree.Name, text: str) -> Operand:
-        """The operand a name stands for; an undeclared one is a key of the dynamic field, where there is one."""
+        """Resolve a name to an operand. An undeclared name is a key of the dynamic field, if there is one."""
         field = self._fields.get(node.name)
         if field is not None:
             return self._cast(_declared(field, node, text))
@@ -124,15 +127,15 @@ class Names:
         return msgspec.structs.replace(operand, numeric_texts=True)
 
     def field(self, name: str) -> FieldSchema | None:
-        """The declared field of that name."""
+        """Return the declared field with this name, or None."""
         return self._fields.get(name)
 
     def is_struct(self, name: str) -> bool:
-        """Whether this is a struct array."""
+        """Return whether `name` is a struct array."""
         return name in self._structs
 
     def struct_part(self, node: parse_tree.StructPart, text: str) -> Operand:
-        """The operand `struct[part]` or `struct[index][part]`."""
+        """Resolve `struct[part]` or `struct[index][part]`."""
         field = self._fields.get(f"{node.struct}[{node.name}]")
         if field is None:
             shown = text[node.start : node.end]
@@ -141,15 +144,14 @@ class Names:
         return _declared(field, parse_tree.Name(node.start, node.end, field.name, path), text)
 
     def counted(self, struct: str) -> tuple[Operand, int]:
-        """A part by which the elements of the struct array are counted, and the bytes of an element if it holds
-        vectors (else 0)."""
+        """Return a sub-field for counting elements of a struct array, and its vector size in bytes, if any."""
         parts = [field for field in self._fields.values() if field.struct_name == struct]
         part = next((field for field in parts if field.data_type is DataType.ARRAY), parts[0])
         width = 0 if part.data_type is DataType.ARRAY else vector_bytes(part)
         return Operand(OperandKind.FIELD, part.field_id, struct, part.data_type, part.element_type), width
 
     def element(self, struct: str, part: str) -> Operand:
-        """The operand `$[part]`: a value for each element of the struct array."""
+        """Resolve `$[part]`, which has one value per element of the struct array."""
         field = self._fields.get(f"{struct}[{part}]")
         if field is None:
             raise FilterError(f"field {part} not exist in struct {struct}")
@@ -173,12 +175,12 @@ def _declared(field: FieldSchema, node: parse_tree.Name, text: str) -> Operand:
 
 
 def template_value(name: str, templates: Mapping[str, object]) -> Any:
-    """The constant behind `{name}`: bool, int, float, str, or a list of those."""
+    """Return the constant for `{name}`: a bool, int, float, str, or a list of those."""
     return _plain(template_object(name, templates))
 
 
 def template_object(name: str, templates: Mapping[str, object]) -> object:
-    """What is behind `{name}`, as it was sent."""
+    """Return the value of `{name}` as it was sent. Raises FilterError if it is missing or nil."""
     if name not in templates:
         raise FilterError(f"the value of expression template variable name {{{name}}} is not found")
     value = templates[name]
@@ -210,7 +212,7 @@ def _plain(value: object) -> Any:
 
 
 def require_unicode(text: str) -> str:
-    """`text`, or FilterError where it cannot be written as UTF-8."""
+    """Return `text`. Raises FilterError if it cannot be encoded as UTF-8."""
     try:
         text.encode()
     except UnicodeEncodeError as error:

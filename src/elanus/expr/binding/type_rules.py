@@ -54,7 +54,7 @@ _EQUALITIES = ("==", "!=")
 
 
 def compare(left: Term, symbol: str, right: Term, text: str) -> Term:
-    """`left symbol right` as a predicate, or as a constant where both are."""
+    """Bind `left symbol right` to a predicate, or to a constant if both sides are constant."""
     if isinstance(left, Constant) and isinstance(right, Constant):
         _refuse_templates(left, right, symbol)
         return Constant(fold_comparison(left.value, symbol, right.value, text))
@@ -141,14 +141,14 @@ def _compare_columns(left: Operand, symbol: str, right: Operand, names: tuple[st
 
 
 def cast_number(value: object, kind: DataType, names: tuple[str, str]) -> Any:
-    """A numeric constant narrowed to a numeric or JSON operand's type."""
+    """Cast a numeric constant to the type of a numeric or JSON operand."""
     if not is_number(value):
         raise FilterError(f"comparisons between {names[0]} and {names[1]} are not supported")
     return cast(value, kind)
 
 
 def arithmetic(left: Term, symbol: str, right: Term, text: str) -> Term:
-    """`left symbol right` for `+ - * / % ** & | ^`."""
+    """Bind `left symbol right` for `+ - * / % ** & | ^`."""
     if isinstance(left, Constant) and isinstance(right, Constant):
         _refuse_templates(left, right, symbol)
         return Constant(fold_arithmetic(left.value, symbol, right.value))
@@ -211,7 +211,7 @@ def _arithmetic_term(operand: Operand, symbol: str, value: Any) -> Term:
 
 
 def between(operand: Operand, lower: Term, upper: Term, lower_inclusive: bool, upper_inclusive: bool) -> Term:
-    """`lower < operand < upper`."""
+    """Bind `lower < operand < upper`."""
     if not isinstance(lower, Constant):
         raise FilterError("lowerbound cannot be a non-const expression")
     if not isinstance(upper, Constant):
@@ -234,7 +234,7 @@ def between(operand: Operand, lower: Term, upper: Term, lower_inclusive: bool, u
 
 
 def membership(operand: Operand, listed: list[Any] | npt.NDArray[np.int64]) -> Tree:
-    """`operand in listed`."""
+    """Bind `operand in listed`."""
     kind = operand.value_type
     if isinstance(listed, np.ndarray) and not operand.is_array and (kind.is_number or kind is DataType.JSON):
         return InSet(operand, NumberSet.of(listed, NUMPY_DTYPES[kind] if kind.is_floating else "<i8"))
@@ -256,7 +256,7 @@ def membership(operand: Operand, listed: list[Any] | npt.NDArray[np.int64]) -> T
 
 
 def all_fit(values: list[Any], kind: DataType) -> bool:
-    """Whether a field of that type can be one of the values."""
+    """Return whether all values are valid for a field of this type."""
     kinds = set(map(type, values))
     if kind.is_number:
         return kinds <= ({int} if kind.is_integer else {int, float})
@@ -268,7 +268,7 @@ def _fits(value: object, kind: DataType) -> bool:
 
 
 def _json_set(values: list[Any]) -> ValueSet:
-    """JSON lists take the class of their first value; a mix of integers and floats becomes all floats."""
+    """Build the IN set for a JSON operand. The first value decides the type; mixed ints and floats become floats."""
     nested = next((value for value in values if isinstance(value, list)), None)
     if nested is not None:
         raise FilterError(f"value '{shown(nested)}' in list cannot be casted to JSON")
@@ -282,7 +282,7 @@ def _json_set(values: list[Any]) -> ValueSet:
 
 
 def like(target: Term, pattern: object) -> Tree:
-    """`target like pattern`."""
+    """Bind `target like pattern`."""
     if not isinstance(target, Operand):
         raise FilterError("like operation on complicated expr is unsupported")
     kind = target.value_type
@@ -294,7 +294,7 @@ def like(target: Term, pattern: object) -> Tree:
 
 
 def regex(target: Term, pattern: str) -> Tree:
-    """`target =~ pattern`."""
+    """Bind `target =~ pattern`."""
     kind = target.value_type if isinstance(target, Operand) else DataType.NONE
     if not isinstance(target, Operand) or target.is_array or not (kind.is_string or kind is DataType.JSON):
         raise FilterError("regex match on non-string or non-json field is unsupported")
@@ -302,7 +302,7 @@ def regex(target: Term, pattern: str) -> Tree:
 
 
 def contains(target: Term, values: object, mode: str, text: str) -> Tree:
-    """`json_contains` / `array_contains`; `mode` is "", "all" or "any"."""
+    """Bind `json_contains` or `array_contains`; `mode` is "", "all" or "any"."""
     searchable = isinstance(target, Operand) and (target.kind is OperandKind.JSON or target.is_array)
     if not isinstance(target, Operand) or not searchable:
         raise FilterError(f"contains operation are only supported on json or array fields now, got: {text}")

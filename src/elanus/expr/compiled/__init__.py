@@ -1,1 +1,1 @@
-"""Kernels of the filter language, in two forms each; see `base.kernel`."""
+"""JIT kernels of the filter language, each with a fallback; see `base.jit`."""

@@ -1,10 +1,11 @@
-"""Where the value at a path lies in each of many JSON documents, without decoding them.
+"""Locates the value at a path in many JSON documents without decoding them.
 
-One pass over the bytes for each key of the path: strings are skipped to their closing quote, values by counting
-brackets outside strings. Of equal keys in an object the last one counts, so every object on the way is read to its end.
-Documents are known to be JSON. What would need more than looking (an escape in a key or in the value, a list or an
-object as the value, a number of more than 18 digits) is called UNSURE and left to the decoder; so is every document by
-the reference.
+The kernel makes one pass over the bytes per path key. It skips strings to their closing quote, and other values by
+counting brackets outside strings. If an object has duplicate keys the last one wins, so every object on the path is
+read to its end. The documents are known to be valid JSON.
+
+Anything that needs real decoding (an escape in a key or in the value, an array or object value, an integer of more than
+18 digits) is marked UNSURE and left to the decoder. The fallback marks every document UNSURE.
 """
 
 from __future__ import annotations
@@ -25,22 +26,25 @@ _NOWHERE, _LOST = -1, -2
 
 
 class Documents(NamedTuple):
-    """Document i is data[offsets[i]:offsets[i + 1]]; an empty one has no value anywhere."""
+    """JSON documents: document i is data[offsets[i]:offsets[i + 1]]. An empty one has no value at any path."""
 
     data: Uints8
     offsets: Ints64
 
 
 class Steps(NamedTuple):
-    """`steps` is (steps, 3): of a key its bytes in `keys`, from and to, and -1; of a place 0, 0 and the place."""
+    """An encoded path. Each row of `steps` is (start, stop, -1) for a key in `keys`, or (0, 0, index) for an array."""
 
     keys: Uints8
     steps: Ints64
 
 
 class ScanOutput(NamedTuple):
-    """To be filled in for each document: the kind of the value; of a BOOL or INTEGER the value; of a FLOAT or STRING
-    the bytes that spell it, data[starts[i]:ends[i]], without quotes."""
+    """The kernel's per-document output.
+
+    `kinds` is the value's kind, and `integers` the value of a BOOL or INTEGER. For a FLOAT or STRING, its text without
+    quotes is data[starts[i]:ends[i]].
+    """
 
     kinds: Uints8
     starts: Ints64
@@ -50,7 +54,7 @@ class ScanOutput(NamedTuple):
 
 @part
 def _skip_blanks(data: Uints8, at: int, end: int) -> int:
-    """The first byte from `at` on that is no white space."""
+    """Return the offset of the first non-whitespace byte from `at`."""
     while at < end and data[at] <= 32:
         at += 1
     return at
@@ -58,7 +62,7 @@ def _skip_blanks(data: Uints8, at: int, end: int) -> int:
 
 @part
 def _string_end(data: Uints8, at: int, end: int) -> int:
-    """The byte behind the string whose opening quote is at `at`."""
+    """Return the offset just past the string whose opening quote is at `at`."""
     at += 1
     while at < end:
         byte = data[at]
@@ -70,7 +74,7 @@ def _string_end(data: Uints8, at: int, end: int) -> int:
 
 @part
 def _value_end(data: Uints8, at: int, end: int) -> int:
-    """The byte behind the value that begins at `at`."""
+    """Return the offset just past the value that starts at `at`."""
     depth = 0
     while at < end:
         byte = data[at]
@@ -93,7 +97,7 @@ def _value_end(data: Uints8, at: int, end: int) -> int:
 
 @part
 def _member(data: Uints8, at: int, end: int, keys: Uints8, first: int, last: int) -> int:
-    """Where the value of the last member that is named keys[first:last] begins in the object at `at`."""
+    """Return the offset of the value of the last member named keys[first:last] in the object at `at`."""
     found = _NOWHERE
     at = _skip_blanks(data, at + 1, end)
     while at < end and data[at] == _QUOTE:
@@ -121,7 +125,7 @@ def _member(data: Uints8, at: int, end: int, keys: Uints8, first: int, last: int
 
 @part
 def _item(data: Uints8, at: int, end: int, index: int) -> int:
-    """Where the value at that place of the list at `at` begins."""
+    """Return the offset of element `index` in the array at `at`."""
     at = _skip_blanks(data, at + 1, end)
     while at < end and data[at] != _CLOSE_LIST:
         if index == 0:
@@ -136,7 +140,7 @@ def _item(data: Uints8, at: int, end: int, index: int) -> int:
 
 @part
 def _number(data: Uints8, at: int, end: int) -> int:
-    """INTEGER, FLOAT or UNSURE."""
+    """Classify a number as INTEGER, FLOAT or UNSURE."""
     digits = 0
     for place in range(at, end):
         byte = data[place]
@@ -149,7 +153,7 @@ def _number(data: Uints8, at: int, end: int) -> int:
 
 @part
 def _integer(data: Uints8, at: int, end: int) -> int:
-    """The value of a short integer."""
+    """Parse an integer of at most `DIGITS_MAX` digits."""
     negative = data[at] == _MINUS
     value = 0
     for place in range(at + 1 if negative else at, end):
@@ -158,13 +162,13 @@ def _integer(data: Uints8, at: int, end: int) -> int:
 
 
 def locate_unsure(documents: Documents, path: Steps, found: ScanOutput) -> None:
-    """Reference of `locate`: every document is left to the decoder."""
+    """Fallback of `locate`: leave every document to the decoder."""
     found.kinds[:] = UNSURE
 
 
 @kernel(locate_unsure)
 def locate(documents: Documents, path: Steps, found: ScanOutput) -> None:
-    """Fill in what is found at the path in each document."""
+    """Fill `found` with the value at `path` in each document."""
     data, offsets = documents
     keys, steps = path
     kinds, starts, ends, integers = found

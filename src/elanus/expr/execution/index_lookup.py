@@ -1,8 +1,7 @@
-"""What a filter may ask of a source that has indexes: the rows of one leaf, without looking at the column.
+"""Evaluates filter leaves through scalar indexes, without reading the column.
 
-`lookup_of` decides leaf by leaf whether to ask: an index is taken where its answer costs less than a pass over the
-values in the scope. A lookup is made without reading more of the index than its price needs; the mask comes later, or
-never.
+`lookup_of` decides per leaf: it uses an index if the lookup costs less than scanning the values in the scope. Creating
+a lookup reads only as much of the index as the cost estimate needs. The mask is computed later, if at all.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from elanus.expr.execution.predicates import Truth, truth
 from elanus.model.columns import Mask
 
 _LEAVES: Final = METRICS.counter(
-    "elanus_filter_leaves_total", "Predicates of filters evaluated over a segment, by what answered.", ("by",)
+    "elanus_filter_leaves_total", "Filter predicates evaluated on a segment, by method (index or scan).", ("by",)
 )
 SCANNED: Final = _LEAVES.of("scan")
 INDEXED: Final = _LEAVES.of("index")
@@ -29,12 +28,11 @@ INDEXED: Final = _LEAVES.of("index")
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """How an index would answer a leaf.
+    """A lazily evaluated index lookup for one leaf.
 
-    `cost` is in numeric comparisons, as `tree.cost` counts. `row_estimate`: about so many rows are named. `mask` makes
-    the mask of the rows on which the leaf is TRUE, of all the rows; where the answer is not `is_exact`, of rows
-    on which it may be, and the leaf has to be evaluated there. `known` makes the mask of the rows on which it is not
-    UNKNOWN; None: everywhere.
+    `cost` is in numeric comparisons, like `bound_tree.cost`, and `row_estimate` is the approximate number of matches.
+    `mask` returns the mask, over all rows, where the leaf is TRUE. Unless `is_exact`, it is a superset whose rows must
+    be rechecked. `known` returns the mask of rows where the leaf is not UNKNOWN, or None for all rows.
     """
 
     index_type: str
@@ -47,23 +45,22 @@ class Lookup:
 
 @runtime_checkable
 class IndexedSource(Protocol):
-    """A source that never changes and has indexes on some of its fields."""
+    """An immutable source with indexes on some of its fields."""
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """The cheapest answer to a leaf that compares nothing with `!=`; None where no index has one. Touches nothing
-        that changes, so that any thread may ask."""
+        """Return the cheapest lookup for a leaf (never `!=`), or None if no index supports it. Thread-safe."""
         ...
 
 
 class Asked(NamedTuple):
-    """A leaf, or the opposite of one, as indexes are asked for it."""
+    """A leaf in the form that indexes accept, and whether the result must be negated."""
 
     leaf: Leaf
     negated: bool
 
 
 def asked(tree: Leaf | Not) -> Asked:
-    """Without `!=`, which is the opposite of `==` wherever an index can answer."""
+    """Normalize a leaf for lookup. `!=` becomes a negated `==`, which is equivalent wherever an index applies."""
     leaf, negated = (tree.leaf, True) if isinstance(tree, Not) else (tree, False)
     if isinstance(leaf, Compare) and leaf.operator == "!=" and leaf.operand.kind is not OperandKind.ELEMENT:
         return Asked(Compare(leaf.operand, "==", leaf.value), not negated)
@@ -71,7 +68,7 @@ def asked(tree: Leaf | Not) -> Asked:
 
 
 def lookup_of(tree: Tree, scope: Scope) -> Lookup | None:
-    """How an index answers this leaf, where one does and a scan would cost more."""
+    """Return an index lookup for this leaf if there is one that is cheaper than a scan."""
     if not isinstance(tree, Leaf | Not) or not _has_indexes(scope.source):
         return None
     leaf = asked(tree).leaf
@@ -87,12 +84,12 @@ def _has_indexes(source: Source) -> TypeGuard[IndexedSource]:
 
 @cache
 def _is_indexed(kind: type) -> bool:
-    """Asked once for each class: a check against a protocol looks at every name that it has."""
+    """Check the protocol once per class, because a runtime protocol check inspects every member."""
     return issubclass(kind, IndexedSource)
 
 
 def looked_up(tree: Leaf | Not, lookup: Lookup, scope: Scope) -> Mask:
-    """The rows of the scope on which the leaf, or its opposite, is TRUE."""
+    """Run a lookup and return the rows of the scope where the leaf, or its negation, is TRUE."""
     leaf, negated = asked(tree)
     scope.note(lookup.index_type)
     INDEXED.inc()
@@ -108,14 +105,14 @@ def looked_up(tree: Leaf | Not, lookup: Lookup, scope: Scope) -> Mask:
 
 
 def scanned(leaf: RowLeaf, scope: Scope) -> Truth:
-    """The truth of a leaf by a pass over the column."""
+    """Evaluate a leaf by scanning the column."""
     scope.note("scan")
     SCANNED.inc()
     return truth(leaf, scope)
 
 
 def _confirmed(leaf: Leaf, candidates: Mask, scope: Scope) -> Mask:
-    """Those of the candidates on which the leaf is TRUE."""
+    """Recheck the candidates and return those where the leaf is TRUE."""
     assert not isinstance(leaf, MatchElements)
     places = np.flatnonzero(candidates)
     found = truth(leaf, scope.narrow(places))

@@ -1,11 +1,11 @@
-"""JSON columns decoded to typed columns, one path at a time.
+"""JSON shredding: decodes JSON columns into typed columns, one path at a time.
 
-Documents of a block of rows are joined to one JSON array by Arrow and decoded in C by msgspec with a type that names
-only the path, so everything else is skipped, not built. The few lines that run per row (picking the leaf, its type)
-run once per source and path: the result is kept in the source's `ShredCache`.
+Arrow joins a block of documents into one JSON array, and msgspec decodes it in C with a type that names only the path,
+so everything else is skipped rather than built. The little per-row Python code (picking the leaf and its type) runs
+once per source and path, because the result is cached in the source's `ShredCache`.
 
-What JSON may spell and msgspec refuses (a number beyond doubles, a lone surrogate, endless nesting) makes it refuse
-the whole block; such a block is walked document by document: the number becomes an infinity, the surrogate a `?`, and
+msgspec rejects some valid JSON (a number beyond the double range, a lone surrogate, very deep nesting), which fails the
+whole block. Such a block is decoded one document at a time: the number becomes infinity, the surrogate becomes `?`, and
 a document too deep for the stack has no value at any path.
 """
 
@@ -36,12 +36,12 @@ from elanus.model.columns import Column, Mask, Rows
 BLOCK_ROWS: Final = 1 << 16
 PATH_TYPES_MAX: Final = 256
 TYPED_STEPS_MAX: Final = 32
-"""Longer paths are walked, because msgspec builds the decoder of a nested type recursively."""
+"""Longer paths use the per-document decoder, because msgspec builds nested decoders recursively."""
 NARROW_FACTOR: Final = 8
 SCAN_ROWS_MIN: Final = 1 << 16
-"""Fewer documents are decoded before numba is loaded."""
+"""With fewer documents, decoding them is faster than loading numba."""
 UNSURE_SHARE: Final = 2
-"""A scan is given up when more than one document in so many has to be decoded after all."""
+"""A kernel scan is abandoned if more than one in this many documents has to be decoded anyway."""
 
 MISSING, BOOL, INTEGER, FLOAT, STRING, LIST, OBJECT = range(7)
 _CODES: Final[dict[type, int]] = {
@@ -55,20 +55,22 @@ _CODES: Final[dict[type, int]] = {
     dict: OBJECT,
 }
 DIGITS_MAX: Final = 4300
-"""Of an integer, with its sign: Python reads no longer ones."""
+"""The length of the longest integer, with its sign, that Python parses."""
 _INT64_LIMIT: Final = 1 << 63
 _BLANKS: Final = " \t\r\n"
 _NUMBER: Final = r"^-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?$"
-"""As JSON spells numbers."""
+"""The JSON number grammar."""
 
 Path = tuple[PathStep, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Shred:
-    """One JSON value per row. `kinds` holds the codes above (null counts as missing); `integers` is set where the
-    kind is BOOL (0, 1) or INTEGER, `numbers` where INTEGER or FLOAT, `strings` where STRING; elsewhere fillers.
-    `solid` is what EXISTS asks: not missing and not recursively empty. `lists` holds canonical JSON where LIST.
+    """One JSON value per row, as typed columns.
+
+    `kinds` holds the codes above, with null counted as missing. `integers` is set for BOOL (0, 1) and INTEGER,
+    `numbers` for INTEGER and FLOAT, and `strings` for STRING; other entries are placeholders. `solid` is the result of
+    EXISTS: not missing and not recursively empty. `lists` holds canonical JSON for LIST.
     """
 
     kinds: npt.NDArray[np.uint8]
@@ -88,7 +90,7 @@ class Shred:
         return int(self.kinds.nbytes * 18 + self.strings.nbytes + lists)
 
     def take(self, rows: Rows, *, texts: bool = True) -> Shred:
-        """The values at these rows; `strings` is left empty unless `texts`, for it is dear to gather."""
+        """Return the values at these rows. `strings` is expensive to gather, so it is left empty unless `texts`."""
         return Shred(
             self.kinds[rows],
             self.integers[rows],
@@ -101,7 +103,7 @@ class Shred:
 
 @dataclass(frozen=True, slots=True)
 class ListShred:
-    """JSON arrays per row: offsets into the flat `elements` as in `ListView`; rows that hold no array own none."""
+    """One JSON array per row, as offsets into the flat `elements` like `ListView`. Non-array rows are empty."""
 
     is_list: Mask
     is_missing: Mask
@@ -114,7 +116,7 @@ class ListShred:
         return int(self.is_list.nbytes * 2 + self.offsets.nbytes + self.elements.nbytes)
 
     def take(self, rows: Rows) -> ListShred:
-        """The arrays at these rows."""
+        """Return the arrays at these rows."""
         lengths = np.diff(self.offsets)[rows]
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
         places = np.arange(offsets[-1]) + repeated(self.offsets[:-1][rows] - offsets[:-1], lengths)
@@ -122,8 +124,10 @@ class ListShred:
 
 
 def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_texts: bool = False) -> Shred:
-    """The values at `path`, from the source's cache where it has one; `strings` may be empty unless `texts`. With
-    `numeric_texts` those of `with_numbers`."""
+    """Return the values at `path`, using the source's cache if it has one.
+
+    `strings` may be empty unless `texts`. With `numeric_texts`, `with_numbers` is applied.
+    """
 
     def made(column: Column) -> Shred:
         found = shred_column(column, path)
@@ -142,7 +146,7 @@ def scalars(scope: Scope, field_id: int, path: Path, *, texts: bool, numeric_tex
 
 
 def with_numbers(found: Shred) -> Shred:
-    """The values with every string that spells a number as that double; blanks around it do not matter."""
+    """Convert numeric strings to doubles, ignoring surrounding whitespace."""
     rows = np.flatnonzero(found.kinds == STRING)
     texts = pc.utf8_trim(take_values(found.strings, rows), _BLANKS)
     spelled = np.asarray(pc.match_substring_regex(texts, _NUMBER).to_numpy(zero_copy_only=False), np.bool_)
@@ -155,7 +159,7 @@ def with_numbers(found: Shred) -> Shred:
 
 
 def lists(scope: Scope, field_id: int, path: Path) -> ListShred:
-    """The arrays at `path`, from the source's cache where it has one."""
+    """Return the arrays at `path`, using the source's cache if it has one."""
     if not isinstance(scope.source, ShredSource):
         return shred_lists(scope.column(field_id), path)
     key = (field_id, path, "lists")
@@ -173,21 +177,20 @@ def _is_worth_keeping(scope: Scope) -> bool:
 
 
 def shred_column(column: Column, path: Path) -> Shred:
-    """The values at `path` of a JSON column. Many documents are looked through by a kernel, where it is compiled, and
-    only those that take more than looking are decoded."""
+    """Shred `path` of a JSON column. Large columns use the scan kernel, if compiled, and decode only the rest."""
     if len(column) < SCAN_ROWS_MIN or not is_compiled():
         return decoded_column(column, path)
     return scanned_column(column, path) or decoded_column(column, path)
 
 
 def scanned_column(column: Column, path: Path) -> Shred | None:
-    """The values by `compiled.scan.locate`; None where too few documents can be read like that."""
+    """Shred with `compiled.scan.locate`; return None if it can handle too few of the documents."""
     documents: pa.Array = column.values
     _, offset_buffer, data_buffer = documents.buffers()
     count = len(column)
     offsets = np.frombuffer(offset_buffer, np.int64, count + 1, documents.offset * 8)
     data = np.frombuffer(data_buffer, np.uint8)
-    offsets.flags.writeable = data.flags.writeable = False  # a kernel is compiled for either kind
+    offsets.flags.writeable = data.flags.writeable = False  # so that numba compiles only one signature
     places = scan.ScanOutput(np.empty(count, np.uint8), *(np.empty(count, np.int64) for _ in range(3)))
     scan.locate.soon(scan.Documents(data, offsets), _steps(path), places)
     kinds, starts, ends, integers = places
@@ -209,7 +212,7 @@ def scanned_column(column: Column, path: Path) -> Shred | None:
 
 
 def _steps(path: Path) -> scan.Steps:
-    """The path as `locate` wants it."""
+    """Encode a path for `locate`."""
     keys, steps = b"", np.zeros((len(path), 3), np.int64)
     for number, step in enumerate(path):
         if isinstance(step, int):
@@ -222,17 +225,17 @@ def _steps(path: Path) -> scan.Steps:
 
 
 def _slices(data: pa.Buffer, starts: npt.NDArray[np.int64], ends: npt.NDArray[np.int64]) -> pa.Array:
-    """The texts data[starts[i]:ends[i]], which follow one another; ArrowInvalid where one is not UTF-8."""
+    """Return the ascending slices data[starts[i]:ends[i]] as strings. Raises ArrowInvalid on invalid UTF-8."""
     if not len(starts):
         return pa.array([], pa.large_string())
-    # Every other piece between the bounds, taken in order, is a wanted one.
+    # The bounds cut the data into slices, of which every other one is wanted.
     bounds = np.column_stack((starts, ends)).reshape(-1)
     pieces = pa.LargeBinaryArray.from_buffers(pa.large_binary(), len(bounds) - 1, [None, pa.py_buffer(bounds), data])
     return pieces.take(pa.array(np.arange(0, len(bounds), 2))).cast(pa.large_string())
 
 
 def _completed(found: Shred, rows: Rows, rest: Shred) -> Shred:
-    """The values found, with those of some rows put in."""
+    """Overwrite `rows` of `found` with the values in `rest`."""
     found.kinds[rows], found.integers[rows], found.numbers[rows] = rest.kinds, rest.integers, rest.numbers
     found.solid[rows] = rest.solid
     places = np.arange(len(found))
@@ -242,7 +245,7 @@ def _completed(found: Shred, rows: Rows, rest: Shred) -> Shred:
 
 
 def decoded_column(column: Column, path: Path) -> Shred:
-    """The values at `path`, every document decoded."""
+    """Shred `path` by decoding every document."""
     blocks = [classified(decoded_values(block, path)) for block in _blocks(column)]
     return blocks[0] if len(blocks) == 1 else _concatenate(blocks)
 
@@ -277,7 +280,7 @@ def _concatenate(blocks: Sequence[Shred]) -> Shred:
 
 
 def decoded_values(column: Column, path: Path) -> list[Any]:
-    """The value at `path` of each row as msgspec decodes it; None where it is missing or null."""
+    """Return each row's value at `path` as a Python object, or None if it is missing or null."""
     if len(column) == 0:
         return []
     documents: pa.Array = column.values
@@ -304,17 +307,17 @@ def decoded_values(column: Column, path: Path) -> list[Any]:
 
 
 def _is_plain(step: PathStep) -> bool:
-    """Whether a key can be written without JSON escapes, which msgspec's field names cannot hold."""
+    """Return whether a key needs no JSON escapes, which msgspec's field names cannot contain."""
     return isinstance(step, int) or (step.isprintable() and '"' not in step and "\\" not in step)
 
 
 class _AnyObject(msgspec.Struct, gc=False):
-    """An object none of whose keys matter."""
+    """A JSON object whose members are all skipped."""
 
 
 @lru_cache(maxsize=PATH_TYPES_MAX)
 def _decoder(path: Path) -> tuple[msgspec.json.Decoder[Any], tuple[Any, ...]]:
-    """A decoder of an array of documents that builds only `path`, and the struct type met at each step."""
+    """Return a decoder for an array of documents that builds only `path`, and the struct type of each step."""
     kind: Any = Any
     structs: list[Any] = []
     for step in reversed(path):
@@ -331,7 +334,7 @@ def _decoder(path: Path) -> tuple[msgspec.json.Decoder[Any], tuple[Any, ...]]:
 
 
 def _walk(document: bytes, path: Path) -> Any:
-    """The value at `path` of one document that the typed decoder refused; None where it nests beyond the stack."""
+    """Return the value at `path` of one document without the typed decoder; None if it overflows the stack."""
     try:
         value = json.loads(document.decode("utf-8", "replace"), strict=False, parse_int=_whole)
     except ValueError as error:
@@ -347,12 +350,12 @@ def _walk(document: bytes, path: Path) -> Any:
 
 
 def _whole(digits: str) -> int | float:
-    """An integer; infinity in place of one that Python takes too long to read."""
+    """Parse an integer, or return infinity if it is too long for Python to parse."""
     return int(digits) if len(digits) <= DIGITS_MAX else float(digits)
 
 
 def _printable(value: Any) -> Any:
-    """Replace lone surrogates, which JSON can spell and UTF-8 cannot. Containers are changed in place."""
+    """Replace lone surrogates, which JSON can represent but UTF-8 cannot. Containers are modified in place."""
     root = [value]
     pending: list[Any] = [root]
     while pending:
@@ -370,7 +373,7 @@ def _printable(value: Any) -> Any:
 
 
 def classified(values: list[Any]) -> Shred:
-    """Decoded values as columns."""
+    """Convert decoded values to a `Shred`."""
     count = len(values)
     kinds = _kinds(values)
     integers, numbers = np.zeros(count, np.int64), np.zeros(count, np.float64)
@@ -398,7 +401,7 @@ def classified(values: list[Any]) -> Shred:
 
 
 def _kinds(values: list[Any]) -> npt.NDArray[np.uint8]:
-    """The code of each decoded value's type. Most columns hold one type at a path, and then no value is looked up."""
+    """Return the kind code of each value, with a fast path for the common case of a single type."""
     types = set(map(type, values))
     if len(types) == 1:
         return np.full(len(values), _CODES[types.pop()], np.uint8)
@@ -406,7 +409,7 @@ def _kinds(values: list[Any]) -> npt.NDArray[np.uint8]:
 
 
 def _chosen(values: list[Any], mask: Mask) -> list[Any]:
-    # Bytes are walked several times faster than NumPy's truth values.
+    # Iterating over bytes is several times faster than over NumPy booleans.
     return values if mask.all() else list(compress(values, mask.tobytes()))
 
 
@@ -430,7 +433,7 @@ def _no_texts(count: int) -> pa.Array:
 
 
 def _is_solid(value: Any) -> bool:
-    """Whether a decoded value is more than null, an empty container, or containers of such."""
+    """Return whether a value contains anything other than nulls and empty containers."""
     pending = [value]
     while pending:
         value = pending.pop()
@@ -444,7 +447,7 @@ def _is_solid(value: Any) -> bool:
 
 
 def classified_lists(values: list[Any]) -> ListShred:
-    """Decoded values as lists, where they are."""
+    """Convert decoded values to a `ListShred`."""
     count = len(values)
     is_list = np.fromiter((type(value) is list for value in values), np.bool_, count)
     is_missing = np.fromiter((value is None or value is msgspec.UNSET for value in values), np.bool_, count)
@@ -463,7 +466,7 @@ def classified_lists(values: list[Any]) -> ListShred:
 
 
 def canonical(value: Any) -> str:
-    """JSON text that two lists share only if they agree in types, values and order; empty if nested beyond reason."""
+    """Return JSON text that is equal only for lists with equal types, values and order; empty if too deep."""
     try:
         return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
     except RecursionError:

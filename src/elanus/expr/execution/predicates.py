@@ -1,9 +1,9 @@
-"""Truth of one leaf on every row of a scope: what is TRUE, and what is known at all.
+"""Evaluates one leaf on every row of a scope, in three-valued logic.
 
-`value` is True only where the leaf is TRUE; `known` (None: everywhere) is False where a NULL makes it UNKNOWN. A
-missing JSON path, a JSON value of another type and an array index past the end are FALSE, never UNKNOWN; for `!=` a
-missing path or another type is TRUE. An element of an array that is null makes a comparison with it UNKNOWN; in what is
-asked of the whole array it equals nothing.
+`value` is True only where the leaf is TRUE. `known` (None: everywhere) is False where a NULL makes it UNKNOWN. A
+missing JSON path, a JSON value of another type and an array index past the end give FALSE, never UNKNOWN; for `!=`, a
+missing path or another type gives TRUE. Comparing a null array element gives UNKNOWN; in predicates on the whole array,
+a null element equals nothing.
 """
 
 from __future__ import annotations
@@ -44,18 +44,18 @@ from elanus.expr.operators.timestamps import shifted
 from elanus.model.columns import Mask, Values
 
 _WHOLE_SHARE: Final = 8
-"""All shapes of a source are decoded once at least one in so many is wanted."""
+"""All geometries of a source are decoded and cached once at least one in this many is needed."""
 
 
 class Truth(NamedTuple):
-    """Kleene truth per row; `value` is meaningful where `known`."""
+    """A three-valued (Kleene) result per row; `value` is meaningful where `known`."""
 
     value: Mask
     known: Mask | None
 
 
 class _Loaded(NamedTuple):
-    """A FIELD or ELEMENT operand: values, where they are not null, and (elements only) whether the index exists."""
+    """The values of a FIELD or ELEMENT operand, their non-null mask, and for elements whether the index exists."""
 
     values: Values
     known: Mask | None
@@ -107,7 +107,7 @@ def _both(first: Mask | None, second: Mask | None) -> Mask | None:
 
 
 def _is_null(operand: Operand, scope: Scope) -> Mask:
-    """Where there is no value, be it that an array is too short."""
+    """Return the rows without a value, including those whose array is too short."""
     if operand.kind is OperandKind.ELEMENT:
         loaded = _load(operand, scope)
         there = _both(loaded.known, loaded.present)
@@ -121,7 +121,7 @@ def _present(mask: Mask, loaded: _Loaded) -> Truth:
 
 
 def _json(operand: Operand, scope: Scope, constant: Any) -> tuple[json_shredding.Shred, Mask | None]:
-    """The values as they are compared with this constant or set; None: as they stand."""
+    """Shred the operand as needed to compare it with this constant or set (None: no conversion)."""
     texts = isinstance(constant, str | StringSet)
     numbers = operand.numeric_texts and (is_number(constant) or isinstance(constant, NumberSet))
     values = json_shredding.scalars(scope, operand.field_id, operand.path, texts=texts, numeric_texts=numbers)
@@ -155,7 +155,7 @@ def _compare(leaf: Compare, scope: Scope) -> Truth:
 
 
 def _sorted_compare(values: npt.NDArray[Any], symbol: str, value: Any) -> Mask:
-    """A comparison on ascending values: two binary searches and a fill."""
+    """Compare sorted values with a constant, using two binary searches and a fill."""
     mask = np.zeros(len(values), np.bool_)
     start, stop = sorted_span(values, symbol, value)
     mask[start:stop] = True
@@ -181,7 +181,7 @@ def _is_numeric(values: json_shredding.Shred) -> Mask:
 
 
 def _compare_json_list(leaf: Compare, scope: Scope) -> Truth:
-    """`path == [list]`: strict types and order. A missing path is neither equal nor unequal."""
+    """Evaluate `path == [list]` with strict types and order. A missing path is neither equal nor unequal."""
     operand = leaf.operand
     view = json_shredding.lists(scope, operand.field_id, operand.path)
     equal = view.is_list & (np.diff(view.offsets) == len(leaf.value))
@@ -194,7 +194,7 @@ def _compare_json_list(leaf: Compare, scope: Scope) -> Truth:
 
 
 def _is_same(elements: json_shredding.Shred, value: Any) -> Mask:
-    """Elements of the very type and value of a literal."""
+    """Return the elements that have exactly the type and value of a literal."""
     if isinstance(value, list):
         if elements.lists is None:
             return np.zeros(len(elements), np.bool_)
@@ -264,7 +264,7 @@ def _like(leaf: Like, scope: Scope) -> Truth:
 
 
 def _shapes(operand: Operand, scope: Scope) -> Shapes:
-    """The field's shapes in this scope; those of an unchanging source are decoded once, unless few are wanted."""
+    """Return the field's geometries in this scope. An immutable source caches them, unless few are needed."""
     source = scope.source
     key = ("shapes", operand.field_id)
     shapes = source.shreds.get(key, Shapes) if isinstance(source, ShredSource) else None
@@ -331,7 +331,7 @@ def _columns(leaf: ColumnCompare, scope: Scope) -> Truth:
 
 
 def _shifted(leaf: ShiftedCompare, scope: Scope) -> Truth:
-    """Milvus ignores NULLs here: such a row counts as the epoch, and the answer as known."""
+    """Evaluate a shifted timestamp comparison. As in Milvus, NULL counts as the epoch and is never UNKNOWN."""
     column = scope.column(leaf.operand.field_id)
     values = column.values if column.valid is None else np.where(column.valid, column.values, 0)
     return Truth(compare_values(shifted(values, leaf.interval), leaf.operator, leaf.value), None)
@@ -349,7 +349,7 @@ def _arithmetic(leaf: Arithmetic, scope: Scope) -> Truth:
 
 
 def _arithmetic_json(leaf: Arithmetic, scope: Scope) -> Truth:
-    """Stored integers stay integers only if both constants are; everything else is double."""
+    """Evaluate JSON arithmetic: in integers if the value and both constants are integers, otherwise in doubles."""
     values, known = _json(leaf.operand, scope, leaf.constant)
     symbol = "==" if leaf.operator == "!=" else leaf.operator
     whole = isinstance(leaf.constant, int) and isinstance(leaf.value, int)
@@ -369,7 +369,7 @@ def _truncated(numbers: npt.NDArray[np.float64]) -> npt.NDArray[np.int64]:
 
 
 def _apply(values: npt.NDArray[Any], symbol: str, constant: Any) -> npt.NDArray[Any]:
-    """`values symbol constant` with C's integer division and remainder, and silent wrap-around."""
+    """Compute `values symbol constant` with C's integer division and remainder, and silent wraparound."""
     with np.errstate(all="ignore"):
         match symbol:
             case "+":

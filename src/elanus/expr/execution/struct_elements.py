@@ -1,4 +1,4 @@
-"""Struct arrays element by element: their parts as columns with one row per element, and reductions back to rows."""
+"""Element-level evaluation of struct arrays: sub-fields as columns with one row per element, reduced back to rows."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from elanus.model.columns import Column, Mask
 
 
 class ElementSource:
-    """The elements of a struct array in the rows of a scope, row after row; a field is one of the struct's parts.
+    """A `Source` whose rows are the struct array elements of a scope, and whose fields are the sub-fields.
 
-    Row i of the scope owns elements offsets[i] to offsets[i + 1]; all parts have the same offsets.
+    Row i of the scope owns elements offsets[i] to offsets[i + 1]; all sub-fields have the same offsets.
     """
 
     __slots__ = ("_scope", "_views", "offsets")
@@ -30,7 +30,7 @@ class ElementSource:
         return int(self.offsets[-1])
 
     def column(self, field_id: int) -> Column:
-        """One part of all elements."""
+        """Return one sub-field of all elements."""
         view = self._view(field_id)
         return Column(view.flat, view.given)
 
@@ -40,13 +40,13 @@ class ElementSource:
         return self._views[field_id]
 
     def counts(self, passing: Mask) -> npt.NDArray[np.int64]:
-        """How many elements of each row are in `passing`."""
+        """Count each row's elements in `passing`."""
         totals = np.concatenate((np.zeros(1, np.int64), np.cumsum(passing, dtype=np.int64)))
         return np.diff(totals[self.offsets])
 
 
 def enough(leaf: MatchElements, source: ElementSource, passing: Mask) -> Mask:
-    """The rows of which as many elements as the leaf asks for are in `passing`."""
+    """Return the rows whose number of `passing` elements satisfies the leaf's quantifier."""
     counts = source.counts(passing)
     match leaf.quantity:
         case Quantity.ALL:

@@ -1,4 +1,4 @@
-"""ARRAY columns as offsets and flat elements; every predicate is a reduction over the flat elements."""
+"""ARRAY columns as offsets plus flat elements. Every predicate is a reduction over the flat elements."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _KERNELS = {
 
 
 def compare_values(left: Values, symbol: str, right: Any) -> Mask:
-    """`left symbol right`, element by element; `right` is a constant or values of equal length."""
+    """Compare elementwise. `right` is a constant or values of the same length."""
     if isinstance(left, np.ndarray):
         return np.asarray(COMPARISONS[symbol](left, right), np.bool_)
     if not isinstance(right, pa.Array):
@@ -35,14 +35,14 @@ def compare_values(left: Values, symbol: str, right: Any) -> Mask:
 
 
 def sorted_span(values: Values, symbol: str, value: Any) -> tuple[int, int]:
-    """Which of ascending values stand in that relation (not `!=`) to a constant: from, to."""
+    """Return the (start, stop) range of sorted values that satisfy a comparison other than `!=`."""
     start = 0 if symbol in ("<", "<=") else _first(values, value, after=symbol == ">")
     stop = len(values) if symbol in (">", ">=") else _first(values, value, after=symbol != "<")
     return start, stop
 
 
 def _first(values: Values, value: Any, *, after: bool) -> int:
-    """Index of the first entry not below (`after`: above) `value`, which may lie outside the dtype."""
+    """Return the index of the first entry >= `value` (> if `after`). `value` may be outside the dtype's range."""
     side: Literal["left", "right"] = "right" if after else "left"
     if not isinstance(values, np.ndarray):
         return int(pc.search_sorted(values, pa.scalar(value, values.type), side=side).as_py())
@@ -56,14 +56,16 @@ def _first(values: Values, value: Any, *, after: bool) -> int:
 
 
 def take_values(values: Values, places: Rows) -> Values:
-    """The values at these places."""
+    """Return the values at these indexes."""
     return values[places] if isinstance(values, np.ndarray) else values.take(pa.array(places))
 
 
 @dataclass(frozen=True, slots=True)
 class ListView:
-    """Row i owns elements offsets[i] to offsets[i + 1] of `flat`; offsets is int64 of shape (rows + 1,). `given`: which
-    elements are not null (None: all); the others are fillers."""
+    """A list column: row i owns elements offsets[i] to offsets[i + 1] of `flat`.
+
+    `offsets` is int64 of shape (rows + 1,). `given` marks the non-null elements (None: all); nulls hold placeholders.
+    """
 
     offsets: npt.NDArray[np.int64]
     flat: Values
@@ -86,7 +88,7 @@ class ListView:
         return np.diff(self.offsets)
 
     def any(self, hits: Mask) -> Mask:
-        """Rows that own at least one element where `hits` is True."""
+        """Return the rows that have at least one element in `hits`."""
         if np.count_nonzero(hits) * _SPARSE_SHARE < len(self.offsets):
             owners = np.searchsorted(self.offsets, np.flatnonzero(hits), side="right") - 1
             found = np.zeros(len(self.offsets) - 1, np.bool_)
@@ -99,13 +101,15 @@ class ListView:
         return np.asarray(ends[1:] > ends[:-1])
 
     def equal(self, value: Any) -> Mask:
-        """Which elements are that value."""
+        """Return the mask of elements equal to `value`."""
         found = compare_values(self.flat, "==", value)
         return found if self.given is None else found & self.given
 
     def element(self, index: int) -> tuple[Values, Mask, Mask | None]:
-        """Element `index` of each row (a filler where there is none), whether there is one, and where it is not null
-        (None: nowhere)."""
+        """Return each row's element `index` (a placeholder if absent), whether it exists, and whether it is not null.
+
+        The last mask is None if there are no nulls.
+        """
         index = min(index, len(self.flat))
         places = self.offsets[:-1] + index
         present = np.asarray(places < self.offsets[1:])
@@ -119,7 +123,7 @@ class ListView:
         return take_values(self.flat, places), present, given
 
     def equals(self, wanted: list[Any]) -> Mask:
-        """Rows whose elements are `wanted`, in order. One that is null is no value's equal."""
+        """Return the rows whose elements equal `wanted`, in order. A null element equals nothing."""
         equal = np.asarray(self.lengths == len(wanted))
         rows = np.flatnonzero(equal)
         for place, value in enumerate(wanted):

@@ -1,8 +1,8 @@
-"""Sets that clients send packed: a Bloom filter, or a Roaring bitmap of integers, for `membership_match`.
+"""The serialized sets that clients send to `membership_match`: Bloom filters and Roaring bitmaps.
 
-Both come behind a header of Milvus's. The Bloom filter is the split-block one of Parquet, by the hash XXH64 of the
-values (integers as eight bytes); it may take strangers for members, but no member for a stranger. The bitmap is in
-Roaring's portable format for 64 bits and is exact. It is kept as ranges, so that nothing grows with what a range holds.
+Both follow a Milvus header. The Bloom filter is Parquet's split-block filter over the XXH64 hash of each value
+(integers as eight bytes); it has false positives but no false negatives. The bitmap uses Roaring's portable 64-bit
+format and is exact. It is stored as ranges, so memory use does not depend on their length.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from elanus.expr.errors import FilterError
 from elanus.model.columns import Mask, Values
 
 RANGE_COUNT_MAX: Final = 1 << 24
-"""Ranges of integers that a bitmap may hold; 16 bytes each."""
+"""The maximum number of integer ranges in a bitmap, at 16 bytes each."""
 CONTAINER_COUNT_MAX: Final = 1 << 20
-"""Parts that a bitmap may have; each is looked at alone."""
+"""The maximum number of containers in a bitmap; each is decoded separately."""
 _HASHED_BYTES_MAX: Final = 1 << 24
-"""Bytes of texts that are hashed at once."""
+"""String bytes hashed per batch."""
 
 Hashes = npt.NDArray[np.uint64]
 
@@ -37,7 +37,7 @@ _STARTS: Final = ((_PRIMES[0] + _PRIMES[1]) % (1 << 64), _PRIMES[1], 0, (1 << 64
 
 
 def hashes_of(values: Values) -> Hashes:
-    """XXH64 with seed 0 of each integer, or of each text's bytes."""
+    """Return the XXH64 hash, with seed 0, of each integer or string."""
     if isinstance(values, np.ndarray):
         return _hashed(np.ascontiguousarray(values, "<i8").view(np.uint8).reshape(-1, 8))
     hashes = np.empty(len(values), np.uint64)
@@ -57,7 +57,7 @@ def hashes_of(values: Values) -> Hashes:
 
 
 def _hashed(table: npt.NDArray[np.uint8]) -> Hashes:
-    """Of rows of equal length."""
+    """Hash rows of equal length."""
     count, length = table.shape
     nothing = np.zeros(count, np.uint64)
     place = length // 32 * 32
@@ -85,7 +85,7 @@ def _hashed(table: npt.NDArray[np.uint8]) -> Hashes:
 
 
 def _lane(table: npt.NDArray[np.uint8], start: int, width: int) -> Hashes:
-    """Little-endian numbers of that many bytes."""
+    """Read one little-endian integer of `width` bytes from each row."""
     return np.ascontiguousarray(table[:, start : start + width]).view(f"<u{width}").reshape(-1).astype(np.uint64)
 
 
@@ -108,26 +108,29 @@ _INTEGERS, _TEXTS = 1, 2
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BloomFilter:
-    """`words`: uint32, one row for each block."""
+    """A split-block Bloom filter. `words` is uint32, with one row per block."""
 
     words: npt.NDArray[np.uint32]
 
     @staticmethod
     def of(data: bytes, *, holds_texts: bool) -> BloomFilter:
-        """The filter behind Milvus's header. FilterError."""
+        """Parse a filter with Milvus's header. Raises FilterError if it is invalid."""
         if len(data) < _BLOOM.size:
             raise FilterError("the bloom filter is too short")
         magic, version, kind, _, _, block_count, holds = _BLOOM.unpack_from(data)
         if (magic, version, kind) != (b"MBF1", 1, 1):
-            raise FilterError("the bloom filter is not one of version MBF1")
+            raise FilterError("the bloom filter is not in the MBF1 format")
         if not block_count or len(data) != _BLOOM.size + 4 * _BLOCK_WORDS * block_count:
             raise FilterError("the bloom filter is not as long as its header says")
         if holds and not holds & (_TEXTS if holds_texts else _INTEGERS):
-            raise FilterError(f"the bloom filter holds {'integers' if holds_texts else 'texts'}, unlike the field")
+            raise FilterError(
+                f"the bloom filter holds {'integers' if holds_texts else 'texts'}, which does not match the "
+                "field's type"
+            )
         return BloomFilter(np.frombuffer(data, "<u4", offset=_BLOOM.size).reshape(-1, _BLOCK_WORDS))
 
     def contains(self, values: Values) -> Mask:
-        """Which of the values may be members."""
+        """Return the mask of values that may be members."""
         hashes = hashes_of(values)
         blocks = ((hashes >> np.uint64(32)) * np.uint64(len(self.words))) >> np.uint64(32)
         keys = hashes.astype(np.uint32)
@@ -142,36 +145,36 @@ class BloomFilter:
 _ROARING: Final = struct.Struct("<4sHHQQQ")
 _PLAIN, _WITH_RUNS = 12346, 12347
 _ARRAY_MAX: Final = 4096
-"""Members of a container that are listed one by one."""
+"""The maximum cardinality of an array container."""
 _BITMAP_BYTES: Final = 8192
 _OFFSETS_FROM: Final = 4
-"""Containers from which one with runs has a table of offsets."""
+"""From this many containers, a bitmap with run containers has an offset table."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RoaringBitmap:
-    """Members as ranges, both ends included: uint64, ascending."""
+    """A set of integers as ascending inclusive uint64 ranges."""
 
     firsts: npt.NDArray[np.uint64]
     lasts: npt.NDArray[np.uint64]
 
     @staticmethod
     def of(data: bytes) -> RoaringBitmap:
-        """The bitmap behind Milvus's header. FilterError."""
+        """Parse a bitmap with Milvus's header. Raises FilterError if it is invalid."""
         if len(data) < _ROARING.size:
             raise FilterError("the roaring bitmap is too short")
         magic, version, kind, _, size, _ = _ROARING.unpack_from(data)
         if (magic, version, kind) != (b"MRB1", 1, 1):
-            raise FilterError("the roaring bitmap is not one of version MRB1")
+            raise FilterError("the roaring bitmap is not in the MRB1 format")
         if len(data) != _ROARING.size + size:
             raise FilterError("the roaring bitmap is not as long as its header says")
         try:
             return _ranges(memoryview(data)[_ROARING.size :])
         except (struct.error, ValueError, IndexError):
-            raise FilterError("the roaring bitmap is broken") from None
+            raise FilterError("the roaring bitmap is malformed") from None
 
     def contains(self, values: Values) -> Mask:
-        """Which of the integers are members."""
+        """Return the mask of integers that are members."""
         if not len(self.firsts):
             return np.zeros(len(values), np.bool_)
         wanted = np.asarray(values).astype(np.int64).view(np.uint64)
@@ -197,7 +200,7 @@ def _ranges(data: memoryview) -> RoaringBitmap:
 
 
 def _containers(data: memoryview) -> Iterator[tuple[int, npt.NDArray[Any], npt.NDArray[Any]]]:
-    """The containers, each of members that share their upper 48 bits: these, and ranges of the lower 16."""
+    """Yield each container's upper 48 bits and its ranges of the lower 16 bits."""
     (high_count,), place = struct.unpack_from("<Q", data), 8
     for _ in range(high_count):
         high, cookie = struct.unpack_from("<II", data, place)
@@ -224,7 +227,7 @@ def _containers(data: memoryview) -> Iterator[tuple[int, npt.NDArray[Any], npt.N
 
 
 def _members(data: memoryview, place: int, count: int) -> tuple[npt.NDArray[Any], npt.NDArray[Any], int]:
-    """Ranges of one container, and its bytes; `count` 0 where it holds runs."""
+    """Return one container's ranges and its size in bytes. `count` is 0 for a run container."""
     if not count:
         (run_count,) = struct.unpack_from("<H", data, place)
         runs = np.frombuffer(data, "<u2", 2 * run_count, place + 2).reshape(-1, 2).astype(np.int64)

@@ -1,8 +1,8 @@
-"""GEOMETRY: shapes as text (WKT) and as stored bytes (WKB), and the `st_*` predicates over whole columns.
+"""GEOMETRY: conversion between text (WKT) and stored bytes (WKB), and vectorized `st_*` predicates.
 
-The only module that knows shapely, which it loads on first need. Topology is that of GEOS, on a plane; coordinates are
-(longitude, latitude) where a distance in metres is asked for. Two shapes whose bounding boxes do not meet satisfy none
-of the predicates, so these are compared first, in NumPy, and GEOS sees what is left.
+This is the only module that uses shapely, which it imports on first use. Topology is GEOS's, on a plane. For distances
+in metres, coordinates are (longitude, latitude). Geometries with disjoint bounding boxes satisfy none of the
+predicates, so the boxes are compared first, in NumPy, and GEOS tests only the rest.
 
 GEOS only ever reads geometries of bounded depth. New values that nest too deeply, are curved or have non-finite
 coordinates are refused. Earlier releases stored such values: a deep one is read as the flat collection of its parts,
@@ -37,7 +37,7 @@ _CURVE_BYTES_MAX: Final = 16 * 1024
 """A stored curved geometry of at most this size cannot nest deeply enough to overflow the stack."""
 _SHOWN_MAX: Final = 200
 _SHAPE_BYTES: Final = 160
-"""Rough size of a shape in GEOS beside its coordinates."""
+"""The approximate size of a GEOS geometry, excluding its coordinates."""
 
 SPATIAL: Final[Mapping[str, str]] = {
     "st_equals": "STEuqals",
@@ -48,9 +48,9 @@ SPATIAL: Final[Mapping[str, str]] = {
     "st_intersects": "STIntersects",
     "st_within": "STWithin",
 }
-"""Predicates of two shapes, and Milvus's names of them in its messages (its spelling)."""
+"""The binary spatial predicates, with their names in Milvus's messages (in its spelling)."""
 _CONVERSES: Final = {"st_contains": "within", "st_within": "contains"}
-"""A prepared shape has to be the left operand; the others are their own converses."""
+"""A prepared geometry must be the left operand. The other predicates are symmetric."""
 
 
 @lru_cache(maxsize=1)
@@ -61,7 +61,7 @@ def _shapely() -> Any:
 
 
 class Shapes:
-    """A column of shapes, None where a row has none, with their bounding boxes (n, 4) as x and y from, x and y to."""
+    """A column of geometries (None for null rows), with bounding boxes (n, 4) as xmin, ymin, xmax, ymax."""
 
     __slots__ = ("boxes", "nbytes", "shapes")
 
@@ -72,34 +72,34 @@ class Shapes:
 
     @classmethod
     def of(cls, values: pa.Array) -> Shapes:
-        """Of stored bytes; empty ones stand for rows without a shape."""
+        """Decode stored WKB; empty bytes mean no geometry."""
         return cls(_from_wkb(values, keeps_curves=False), int(values.nbytes) * 2 + _SHAPE_BYTES * len(values))
 
     def take(self, rows: Rows) -> Shapes:
-        """The rows at these indexes."""
+        """Return the rows at these indexes."""
         return Shapes(self.shapes[rows], self.nbytes)
 
 
 Box = tuple[float, float, float, float]
-"""x and y from, x and y to; both ends are inside."""
+"""An inclusive bounding box: xmin, ymin, xmax, ymax."""
 _GLOBE: Final[Box] = (-180.0, -90.0, 180.0, 90.0)
 _MARGIN: Final = 1e-9
-"""By which boxes are made wider than computed, in degrees and as a share of a distance."""
+"""The safety margin added to search boxes, both in degrees and as a fraction of the distance."""
 
 
 class Meeting(msgspec.Struct, frozen=True):
-    """`relation(field, shape)`: one of `SPATIAL` and the shape's WKB."""
+    """`relation(field, shape)`, where `relation` is a key of `SPATIAL` and `shape` is WKB."""
 
     relation: str
     shape: bytes
 
     def box(self, bounds: Box) -> Box:
-        """What the boxes of matching shapes meet; NaN where nothing matches."""
+        """Return a box that every match's bounding box intersects; NaN if nothing can match."""
         left, bottom, right, top = _shapely().bounds(_shapely().from_wkb(self.shape)).tolist()
         return left, bottom, right, top
 
     def matches(self, shapes: Shapes) -> Mask:
-        """The rows whose shape stands in that relation to this one."""
+        """Return the rows whose geometry has this relation to `shape`."""
         shapely, mask = _shapely(), np.zeros(len(shapes.shapes), np.bool_)
         other = shapely.from_wkb(self.shape)
         left, bottom, right, top = shapely.bounds(other)
@@ -114,15 +114,17 @@ class Meeting(msgspec.Struct, frozen=True):
 
 
 class Nearness(msgspec.Struct, frozen=True):
-    """`st_dwithin(field, POINT(x y), metres)`: at most so far from a point, the bound included."""
+    """`st_dwithin(field, POINT(x y), metres)`: within a distance of a point, inclusive."""
 
     x: float
     y: float
     metres: float
 
     def box(self, bounds: Box) -> Box | None:
-        """What the boxes of matching shapes meet, of shapes all within `bounds`; None where those leave the globe, on
-        which longitudes come again."""
+        """Return a box that every match's bounding box intersects, given that all geometries lie within `bounds`.
+
+        Returns None if coordinates are outside the globe's range, where longitudes wrap around.
+        """
         inside = bounds[0] >= _GLOBE[0] and bounds[1] >= _GLOBE[1] and bounds[2] <= _GLOBE[2] and bounds[3] <= _GLOBE[3]
         if not inside or not (_GLOBE[0] <= self.x <= _GLOBE[2] and _GLOBE[1] <= self.y <= _GLOBE[3]):
             return None
@@ -138,7 +140,7 @@ class Nearness(msgspec.Struct, frozen=True):
         return self.x - wide, self.y - up, self.x + wide, self.y + up
 
     def matches(self, shapes: Shapes) -> Mask:
-        """The rows whose shape is that near: on a sphere for points, for others by their distance in degrees."""
+        """Return the rows within the distance: great-circle for points, scaled planar degrees for other geometries."""
         shapely, mask = _shapely(), np.zeros(len(shapes.shapes), np.bool_)
         kinds = shapely.get_type_id(shapes.shapes)
         points, others = np.flatnonzero(kinds == 0), np.flatnonzero(kinds > 0)
@@ -149,7 +151,7 @@ class Nearness(msgspec.Struct, frozen=True):
         return mask
 
     def _arc_m(self, x: npt.NDArray[np.float64], y: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
-        """Great-circle distances by the haversine formula."""
+        """Return great-circle distances in metres, by the haversine formula."""
         latitudes, latitude = np.radians(y), math.radians(self.y)
         across = np.sin((latitudes - latitude) / 2) ** 2
         along = np.sin(np.radians(x - self.x) / 2) ** 2
@@ -161,11 +163,11 @@ class Validity(msgspec.Struct, frozen=True):
     """`st_isvalid(field)`."""
 
     def box(self, bounds: Box) -> Box | None:
-        """A box tells nothing."""
+        """Return None: bounding boxes cannot decide validity."""
         return None
 
     def matches(self, shapes: Shapes) -> Mask:
-        """The rows whose shape is well-formed in the sense of the OGC."""
+        """Return the rows whose geometry is valid as the OGC defines it."""
         return _where_defined(_shapely().is_valid, shapes.shapes)
 
 
@@ -184,7 +186,7 @@ SpatialTest = Meeting | Nearness | Validity
 
 
 class Converted(NamedTuple):
-    """Stored bytes of each row, and the first row that could not be read (-1: none)."""
+    """The WKB of each row, and the first row that could not be read (-1: none)."""
 
     values: pa.Array
     wrong: int
@@ -192,7 +194,7 @@ class Converted(NamedTuple):
 
     @property
     def explanation(self) -> str:
-        """The reason as the end of an error message."""
+        """The reason, formatted as the suffix of an error message."""
         return f" ({self.reason})" if self.reason else ""
 
 
@@ -243,11 +245,11 @@ def _stored(read: Callable[..., Any], present: pa.Array, valid: Mask | None) -> 
 
 
 _DECIMALS: Final = 400
-"""More than the shortest text of any number has; the library's own choice loses the last digit of some."""
+"""Enough decimals for the shortest exact text of any double. The library's default drops some last digits."""
 
 
 def to_texts(values: pa.Array) -> pa.Array:
-    """WKB to WKT with every digit that is needed to read it back; empty where a row has no shape."""
+    """Convert WKB to WKT that round-trips exactly. A row without a geometry becomes an empty string."""
     texts = _shapely().to_wkt(_from_wkb(values, keeps_curves=True), rounding_precision=_DECIMALS, trim=True)
     return pa.array(texts, pa.large_string()).fill_null("")
 
@@ -267,7 +269,7 @@ def _from_wkb(values: pa.Array, *, keeps_curves: bool) -> npt.NDArray[Any]:
 
 
 def shape_of(text: str) -> bytes:
-    """WKB of a WKT literal. Raises FilterError."""
+    """Convert a WKT literal to WKB. Raises FilterError if it is invalid."""
     converted = from_texts(pa.array([text], pa.large_string()), None)
     if converted.wrong >= 0:
         raise FilterError(f"invalid WKT: {text[:_SHOWN_MAX]}{converted.explanation}")
@@ -276,7 +278,7 @@ def shape_of(text: str) -> bytes:
 
 
 def nearness(text: str, metres: object) -> Nearness:
-    """The test of `st_dwithin`. Raises FilterError."""
+    """Build the `st_dwithin` test. Raises FilterError if the point or distance is invalid."""
     shape = _shapely().from_wkb(shape_of(text))
     if shape.geom_type != "Point" or shape.is_empty:
         raise FilterError(f"only supports POINT geometry: {text}")

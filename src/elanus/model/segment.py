@@ -112,6 +112,8 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     - `unfilled`: function output fields that are not yet backfilled in some rows.
     - `ranges`: min/max statistics by scalar field id, for pruning. A field without them may hold any value.
     - `regions`: bounding spheres of a vector clustering key, for pruning searches.
+    - `deleted_count`: the rows that are marked in `deleted_at`; 0 if not recorded. `deleted_until`: the newest mark.
+    - `large_field_ids`: the scalar fields whose space is worth a rewrite if they are dropped.
     """
 
     segment_id: int
@@ -131,6 +133,9 @@ class SegmentEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     ranges: dict[int, ValueRange] = {}
     regions: dict[int, Region] = {}
     texts: dict[int, tuple[TextFile, ...]] = {}
+    deleted_count: int = 0
+    deleted_until: int = 0
+    large_field_ids: tuple[int, ...] = ()
 
     @property
     def text_files(self) -> list[FileRef]:
@@ -167,13 +172,16 @@ class OpenImport(msgspec.Struct, frozen=True, omit_defaults=True):
     segments: tuple[SegmentEntry, ...] = ()
 
 
-class DeleteFile(msgspec.Struct, frozen=True):
-    """Deletes of the shard with after < position <= through, sorted by key."""
+class DeleteFile(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Deletes of the shard with after < position <= through, sorted by key.
+
+    No delete is newer than `timestamp_max`; 0 if not recorded."""
 
     after: Position
     through: Position
     row_count: int
     file: FileRef
+    timestamp_max: int = 0
 
 
 class Manifest(msgspec.Struct, frozen=True, omit_defaults=True):

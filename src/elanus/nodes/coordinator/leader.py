@@ -8,9 +8,11 @@ work for its collection; so does a channel that moves, and a node that comes or 
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
+from weakref import WeakValueDictionary
 
 from elanus.base.errors import (
     PASSING,
@@ -114,13 +116,14 @@ class Leader:
         self.keeping = Keeping(context, self.guard, self.collector, self.definitions, self.mark)
         self.quarantine = Quarantine(context, self.catalog, self.guard, self.mark)
         self._scrub = limits.scrub
-        self._wanted: dict[int, None] = {}
+        self._wanted: OrderedDict[int, None] = OrderedDict()
+        """The queue of collections to reconcile."""
         self._placing: set[int] = set()
         self._unsettled: dict[int, _Unsettled] = {}
         self._placement_loop = Loop(context.runtime, "placement", self._place_wanted, Pace(), context.events)
         self._listed_s = context.runtime.clock.monotonic_s()
         self._no_dropped_left = False
-        self._locks: dict[int, asyncio.Lock] = {}
+        self._locks: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._shown: dict[int, tuple[tuple[int, ...], ...]] = {}
         self._leave: Callable[[], None] | None = None
 
@@ -196,6 +199,13 @@ class Leader:
         self._placement_loop.wake()
         self.background.mark(collection_id)
 
+    def prioritize(self, collection_id: int) -> None:
+        """Move a collection that a client asks for to the head of the queue, which holds all of them after a start."""
+        is_starting = self._leave is None
+        if is_starting or collection_id in self._wanted:
+            self._wanted[collection_id] = None
+            self._wanted.move_to_end(collection_id, last=False)
+
     def _mark_all(self) -> None:
         for collection_id in self.catalog.collections:
             self.mark(collection_id)
@@ -242,10 +252,10 @@ class Leader:
 
     async def _place_wanted(self) -> None:
         """Several collections at once: one that waits for a node holds up no other."""
-        while idle := [one for one in self._wanted if one not in self._placing]:
-            if len(self._placing) >= PLACEMENTS_MAX:
+        while len(self._placing) < PLACEMENTS_MAX:
+            collection_id = next((one for one in self._wanted if one not in self._placing), None)
+            if collection_id is None:
                 break
-            collection_id = idle[0]
             del self._wanted[collection_id]
             self._placing.add(collection_id)
             self.context.runtime.tasks.spawn(self._place(collection_id), name="placement turn")
@@ -275,9 +285,10 @@ class Leader:
         async with self._locks.setdefault(collection_id, asyncio.Lock()):
             stored_collection = self.catalog.collections.get(collection_id)
             if stored_collection is None:
+                self._unsettled.pop(collection_id, None)
                 return
             load = self.catalog.loads.get(collection_id)
-            self.channels.want_copies(self._copies())
+            self.channels.want_copies(self.catalog.replicas_by_channel())
             try:
                 with contained(self.tasks, f"placement of collection {collection_id}"):
                     settled = await self._step(stored_collection.record, None if load is None else load.record)
@@ -289,7 +300,6 @@ class Leader:
                 self.quarantine.suspect(collection_id, error)
                 settled, trouble, pause_s = False, error.message, 0.0 if error.action in PASSING else FAULT_S
         if collection_id not in self.catalog.collections:
-            self._locks.pop(collection_id, None)
             self._shown.pop(collection_id, None)
         self._note(collection_id, settled, trouble, pause_s)
 
@@ -345,17 +355,6 @@ class Leader:
         if self._shown.get(collection.collection_id, ((),) * len(serving)) != serving:
             self._shown[collection.collection_id] = serving
             await self.invalidate(collection.collection_id)
-
-    def _copies(self) -> dict[str, int]:
-        """How many delegators each channel needs for the replicas of what it carries."""
-        copies: dict[str, int] = {}
-        for collection_id, load in self.catalog.loads.items():
-            known = self.catalog.collections.get(collection_id)
-            if known is not None and load.record.replica_count > 1:
-                for vchannel in known.record.vchannels:
-                    pchannel = pchannel_of(vchannel)
-                    copies[pchannel] = max(copies.get(pchannel, 1), load.record.replica_count)
-        return copies
 
     async def _again(self, collection_id: int, unsettled: _Unsettled, pause_s: float) -> None:
         await self.context.runtime.clock.sleep(max(pause_s, unsettled.backoff.next_s()))

@@ -27,6 +27,8 @@ class CollectionCache:
         self._coordinator = coordinator
         self._services = services
         self._entries: dict[Key, CollectionEntry] = {}
+        self._keys: dict[int, set[Key]] = {}
+        """The keys of each collection's entries: its name, its aliases and its id."""
         self._generation = 0
 
     def peek(self, request: CollectionRequest) -> CollectionEntry | None:
@@ -57,15 +59,24 @@ class CollectionCache:
         self._generation += 1
         if collection_id == 0:
             self._entries.clear()
+            self._keys.clear()
             return
-        stale = [key for key, entry in self._entries.items() if entry.collection_id == collection_id]
-        for key in stale:
+        for key in self._keys.pop(collection_id, ()):
             del self._entries[key]
 
     def _keep(self, key: Key, entry: CollectionEntry) -> None:
-        if key not in self._entries and len(self._entries) >= COLLECTION_COUNT_MAX:
-            del self._entries[next(iter(self._entries))]
+        if key in self._entries:
+            self._evict(key)
+        elif len(self._entries) >= COLLECTION_COUNT_MAX:
+            self._evict(next(iter(self._entries)))
         self._entries[key] = entry
+        self._keys.setdefault(entry.collection_id, set()).add(key)
+
+    def _evict(self, key: Key) -> None:
+        collection_id = self._entries.pop(key).collection_id
+        self._keys[collection_id].remove(key)
+        if not self._keys[collection_id]:
+            del self._keys[collection_id]
 
 
 def key_of(request: CollectionRequest) -> Key:

@@ -16,6 +16,7 @@ from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.segment import FileRef, Manifest, SegmentEntry, TextFile
+from elanus.model.timestamp import TIMESTAMP_MAX
 from elanus.model.types import DataType
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_verified, write_file
@@ -37,6 +38,8 @@ from elanus.segment.formats.text_files import PlacedTexts, Texts, arranged, text
 from elanus.segment.min_max_stats import value_ranges, vector_regions
 from elanus.segment.sealed import SealedSegment
 
+LARGE_FIELD_SHARE: Final = 0.05
+"""A field is large if it takes this share of a segment's decoded size."""
 _DELETE_BYTE_US: Final = 0.02
 """Cost of decoding one byte of a compressed delete file."""
 
@@ -68,6 +71,8 @@ async def write_segment(
         field_id: await write_file(runtime, objects, paths.vector(folder, field_id), parts)
         for field_id, parts in files.vectors.items()
     }
+    marks = data.timestamps[:0] if data.deleted_at is None else data.deleted_at[data.deleted_at != TIMESTAMP_MAX]
+    large_bytes = LARGE_FIELD_SHARE * data.batch.nbytes
     return SegmentEntry(
         segment_id=place.segment_id,
         partition_id=place.partition_id,
@@ -83,6 +88,13 @@ async def write_segment(
         ranges=ranges,
         regions=regions,
         texts=texts,
+        deleted_count=len(marks),
+        deleted_until=int(marks.max(initial=0)),
+        large_field_ids=tuple(
+            field_id
+            for field_id, column in data.batch.columns.items()
+            if field_id not in (*vectors, *texts, schema.primary.field_id) and column.nbytes > large_bytes
+        ),
     )
 
 

@@ -41,7 +41,7 @@ class AliasDdl(Service):
                     database.name, request.alias, prefix=f"{request.alias} is alias to another collection: {other}"
                 )
             alias = Alias(database_id=database.database_id, name=request.alias, collection_id=record.collection_id)
-            await self.ddl.commit(create(alias), record.collection_id, names_it=True)
+            await self.ddl.commit(create(alias), record.collection_id)
             await self.ddl.changed(record.collection_id)
 
     @uninterrupted
@@ -56,7 +56,7 @@ class AliasDdl(Service):
             record = catalog.collection(request).record
             old = catalog.alias(request.database, request.alias)
             moved = msgspec.structs.replace(old.record, collection_id=record.collection_id)
-            await self.ddl.commit(replace(old, moved), record.collection_id, names_it=True)
+            await self.ddl.commit(replace(old, moved), record.collection_id)
             await self.ddl.changed(old.record.collection_id)
             await self.ddl.changed(record.collection_id)
 
@@ -67,7 +67,7 @@ class AliasDdl(Service):
             database = catalog.database(request.database).record
             old = catalog.aliases.get((database.database_id, request.alias))
             if old is not None:
-                await self.ddl.commit(remove(old), old.record.collection_id, names_it=True)
+                await self.ddl.commit(remove(old), old.record.collection_id)
                 await self.ddl.changed(old.record.collection_id)
 
     @confirmed

@@ -83,10 +83,8 @@ class DdlRunner:
         await self.commit(replace(stored, changed), collection_id)
         await self.changed(collection_id)
 
-    async def commit(
-        self, transaction: Transaction, collection_id: int | None = None, *, names_it: bool = False
-    ) -> None:
-        """Log and commit a transaction, then read back one collection, or everything if the change only `names_it`.
+    async def commit(self, transaction: Transaction, collection_id: int | None = None) -> None:
+        """Log a transaction in the WAL of the collection that it concerns, commit it, and read its records back.
 
         Raises OutcomeUnknownError if this process cannot tell what the catalog holds now. It then steps down, and the
         next coordinator rereads the catalog."""
@@ -99,10 +97,7 @@ class DdlRunner:
             leader.ddl.doubt()
             raise
         try:
-            if collection_id is None or names_it:
-                await leader.catalog.refresh()
-            else:
-                await leader.catalog.refresh_collection(collection_id)
+            await leader.catalog.refresh_keys(one.key for one in transaction.operations)
         except ElanusError as error:
             leader.ddl.doubt()
             raise OutcomeUnknownError(

@@ -78,7 +78,9 @@ class CollectionDdl(Service):
 
     @confirmed
     async def describe(self, request: CollectionRequest) -> CollectionView:
-        return describe.view(self.leader, self.leader.catalog.collection(request).record)
+        record = self.leader.catalog.collection(request).record
+        self.leader.prioritize(record.collection_id)
+        return describe.view(self.leader, record)
 
     @confirmed
     async def list_collections(self, request: ListCollectionsRequest) -> tuple[CollectionReply, ...]:
@@ -110,7 +112,7 @@ class CollectionDdl(Service):
                 await self.leader.confirm()
                 return
             limit = min(COLLECTION_COUNT_MAX, int(database.properties.get(MAX_COLLECTIONS, COLLECTION_COUNT_MAX)))
-            if len(leader.catalog.in_database(database.database_id)) >= limit:
+            if leader.catalog.collection_count(database.database_id) >= limit:
                 raise CollectionLimitError(limit)
             collection = await self._new_collection(request, database.database_id)
             check_size(collection)

@@ -122,6 +122,7 @@ class QueryViews(Service):
 
     @confirmed
     async def load_state(self, request: PartitionsRequest) -> LoadState:
+        self.leader.prioritize(self.leader.catalog.collection(request).record.collection_id)
         return load_state(self.leader, request)
 
     @confirmed

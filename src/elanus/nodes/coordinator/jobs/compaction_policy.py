@@ -1,8 +1,9 @@
 """Compaction and index build policy, decided from a shard's manifest alone.
 
 Compaction aims for few, large segments, because queries have a per-segment cost. Small segments of one partition are
-merged once there are enough of them. A segment is rewritten when its unapplied deletes might cover a large part of it,
-or when delete files accumulate.
+merged once there are enough of them. A segment is rewritten when delete files accumulate, and to reclaim space: when
+deletes might cover a large part of it, when rows have expired, or when a large field was dropped. Deletes count only
+once they are older than the retention period, since an earlier rewrite would have to keep their rows.
 
 Building an index takes far longer than merging. So no index is built for a segment that a merge will replace: a running
 merge, a merge that can start once those have finished, or (for at most the build's own duration) a future merge with
@@ -12,7 +13,7 @@ rows that are still growing. Searches use an interim index meanwhile.
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from typing import Final, NamedTuple
 
@@ -24,7 +25,7 @@ from elanus.meta.manifests import Refused
 from elanus.model.index import IndexDefinition
 from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, FileRef, IndexFile, Manifest, SegmentEntry
-from elanus.model.timestamp import physical_ms
+from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
 from elanus.model.ttl import Expiry
 
 INDEX_ROWS_MIN: Final = 1024
@@ -33,15 +34,18 @@ INDEXED_TEXT_BYTES_MIN: Final = 8 * MIB
 """A segment with this much text gets a full-text index even if it has few rows."""
 DELETE_FILES_MAX: Final = 16
 SIZE_RATIO_MAX: Final = 4
+EXPIRED_MS_MAX: Final = 24 * 3600 * 1000
+"""How long an expired row may wait for more rows of its segment to expire."""
 
 
 class CompactionPolicy(msgspec.Struct, frozen=True):
     """Thresholds for compaction.
 
     `segment_bytes_max`: the largest segment that a merge may produce. `merge_count_min`: the number of small segments
-    that triggers a merge. `deleted_ratio_min`: the share of unapplied deletes that triggers a rewrite. `expire_before`:
+    that triggers a merge. `deleted_ratio_min`: the share of deleted rows that triggers a rewrite. `expire_before`:
     rows with a lower timestamp have expired (collection TTL). `expiry`: per-row TTL. `output_ids`: function output
-    fields, which a rewrite backfills for all rows.
+    fields, which a rewrite backfills for all rows. `purge_before`: deletes up to this timestamp are
+    older than the retention period. `defined`: the collection's current fields.
     """
 
     segment_bytes_max: int
@@ -50,6 +54,8 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     expire_before: int = 0
     output_ids: tuple[int, ...] = ()
     expiry: Expiry | None = None
+    purge_before: int = TIMESTAMP_MAX
+    defined: Defined | None = None
 
 
 def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple[SegmentEntry, ...]]:
@@ -58,8 +64,10 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
     Segments with a size cap merge only with others of the same cap. Clustered segments are never merged.
     """
     plans: list[tuple[SegmentEntry, ...]] = []
-    for kind in sorted({(entry.partition_id, entry.bytes_max) for entry in manifest.segments}):
-        entries = [entry for entry in manifest.segments if (entry.partition_id, entry.bytes_max) == kind]
+    kinds: defaultdict[tuple[int, int], list[SegmentEntry]] = defaultdict(list)
+    for entry in manifest.segments:
+        kinds[entry.partition_id, entry.bytes_max].append(entry)
+    for _, entries in sorted(kinds.items()):
         mixed = [entry for entry in entries if not entry.clustered_by]
         groups = [group for group in _alike(mixed, policy) if len(group) >= policy.merge_count_min]
         merged = {entry.segment_id for group in groups for entry in group}
@@ -70,13 +78,13 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
 
 def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: CompactionPolicy) -> set[int]:
     """Return the segments that can be merged once the running merges, given by their inputs, have finished."""
-    segments = list(manifest.segments)
+    waiting = {entry.segment_id: entry for entry in manifest.segments}
+    outputs: list[SegmentEntry] = []
     for number, inputs in enumerate(merging, 1):
-        gone = [entry for entry in segments if entry.segment_id in inputs]
-        if gone:
+        if gone := [waiting.pop(segment_id) for segment_id in sorted(inputs) if segment_id in waiting]:
             whole = FileRef("", sum(entry.size_bytes for entry in gone), 0)
-            segments = [entry for entry in segments if entry.segment_id not in inputs]
-            segments.append(msgspec.structs.replace(gone[0], segment_id=-number, scalars=whole, vectors={}, texts={}))
+            outputs.append(msgspec.structs.replace(gone[0], segment_id=-number, scalars=whole, vectors={}, texts={}))
+    segments = [*waiting.values(), *outputs]
     plans = plan_compactions(msgspec.structs.replace(manifest, segments=tuple(segments)), policy)
     return {entry.segment_id for group in plans if len(group) > 1 for entry in group}
 
@@ -101,10 +109,11 @@ def plan_rewrites(
     running merge (`merging`) count as one segment.
     """
     plans: list[tuple[SegmentEntry, ...]] = [(entry,) for entry in manifest.segments if entry.clustered_by]
-    others = [entry for entry in manifest.segments if not entry.clustered_by]
-    for partition_id in sorted({entry.partition_id for entry in others}):
-        entries = [entry for entry in others if entry.partition_id == partition_id]
-        left = deque(sorted(_units(entries, merging), key=lambda one: (one.size_bytes, one.entries[0].segment_id)))
+    partitions: defaultdict[int, list[_Unit]] = defaultdict(list)
+    for unit in _units((entry for entry in manifest.segments if not entry.clustered_by), merging):
+        partitions[unit.entries[0].partition_id].append(unit)
+    for _, units in sorted(partitions.items()):
+        left = deque(sorted(units, key=lambda one: (one.size_bytes, one.entries[0].segment_id)))
         while left:
             group, size = left.pop()
             while left and size + left[0].size_bytes <= segment_bytes_max:
@@ -165,23 +174,40 @@ def unfolded(entry: SegmentEntry, manifest: Manifest) -> list[DeleteFile]:
 
 
 def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> bool:
-    files = unfolded(entry, manifest)
-    deleted = sum(file.row_count for file in files)
     if policy.expire_before > expiry_of(entry) or entry.unfilled:
         return True
     if policy.expiry is not None and policy.expiry.now_us >= row_expiry_of(entry, policy.expiry.field_id):
         return True
     if any(field_id not in entry.vectors for field_id in policy.output_ids):
         return True
-    return deleted > policy.deleted_ratio_min * entry.row_count or len(files) > DELETE_FILES_MAX
+    if policy.defined is not None and any(map(policy.defined.has_left, entry.large_field_ids)):
+        return True
+    if len(unfolded(entry, manifest)) > DELETE_FILES_MAX:
+        return True
+    return reclaimable_from(entry, manifest, policy.deleted_ratio_min) <= policy.purge_before
+
+
+def reclaimable_from(entry: SegmentEntry, manifest: Manifest, deleted_ratio_min: float) -> float:
+    """Return the timestamp by which more than that share of the segment's rows may be deleted; infinite if never.
+
+    A manifest does not say which segments a delete file hits, so each delete is assumed to hit a row of this one.
+    """
+    deletes = [(file.timestamp_max, file.row_count) for file in unfolded(entry, manifest)]
+    count = 0
+    for timestamp, row_count in sorted([(entry.deleted_until, entry.deleted_count), *deletes]):
+        count += row_count
+        if count > deleted_ratio_min * entry.row_count or count >= entry.row_count:
+            return timestamp
+    return math.inf
 
 
 def expiry_of(entry: SegmentEntry) -> int:
     """Return the timestamp whose expiry triggers a rewrite: the midpoint of the segment's timestamps.
 
-    Each rewrite thus removes about half of the remaining rows, so a row is copied only a few times.
+    Each rewrite thus removes about half of the remaining rows, so a row is copied only a few times. A segment that
+    spans days is rewritten `EXPIRED_MS_MAX` after its oldest row.
     """
-    return (entry.timestamp_min + entry.timestamp_max) // 2
+    return min((entry.timestamp_min + entry.timestamp_max) // 2, entry.timestamp_min + compose(EXPIRED_MS_MAX))
 
 
 def row_expiry_of(entry: SegmentEntry, field_id: int) -> float:
@@ -189,7 +215,7 @@ def row_expiry_of(entry: SegmentEntry, field_id: int) -> float:
     times = entry.ranges.get(field_id)
     if times is None or not isinstance(times.lowest, int) or not isinstance(times.highest, int):
         return math.inf
-    return (times.lowest + times.highest) // 2
+    return min((times.lowest + times.highest) // 2, times.lowest + 1000 * EXPIRED_MS_MAX)
 
 
 def plan_builds(
@@ -243,18 +269,23 @@ def replace_segments(
         left = {file for entry in manifest.segments if entry.segment_id in names for file in entry.text_files}
         gone = {file for entry in inputs for file in entry.text_files} - left
         segments = (*kept, *(_without_texts(entry, gone) for entry in outputs))
-        needed = [*(entry.deletes_through for entry in segments), *(one.after for one in manifest.imports)]
-        folded = min(needed, default=manifest.flushed_through)
         return msgspec.structs.replace(
             manifest,
             segments=segments,
-            deletes=tuple(file for file in manifest.deletes if file.through > folded),
+            deletes=_needed_deletes(manifest, segments),
             # Capped at the manifest's last timestamp, which no delete exceeds, so pinned reads of an idle shard work.
             readable_from=max(manifest.readable_from, min(purge_before, manifest.timestamp_max)),
             expired_us=max(manifest.expired_us, 1000 * physical_ms(purge_before)),
         )
 
     return edit
+
+
+def _needed_deletes(manifest: Manifest, segments: Sequence[SegmentEntry]) -> tuple[DeleteFile, ...]:
+    """Return the delete files that one of `segments`, or an import in progress, has not applied."""
+    needed = [*(entry.deletes_through for entry in segments), *(one.after for one in manifest.imports)]
+    folded = min(needed, default=manifest.flushed_through)
+    return tuple(file for file in manifest.deletes if file.through > folded)
 
 
 def _without_texts(entry: SegmentEntry, gone: Set[FileRef]) -> SegmentEntry:
@@ -297,12 +328,11 @@ class Defined(NamedTuple):
 
 
 def has_dropped(manifest: Manifest, defined: Defined) -> bool:
-    """Return whether a segment has a separate file for a dropped index, vector field or text field.
-
-    Scalar fields share one file, which the next compaction rewrites without the dropped ones.
+    """Return whether the manifest has a separate file for a dropped index, vector field or text field, or a delete file
+    that only dropped partitions needed.
     """
     wanted = {definition.index_id for definition in defined.indexes}
-    return any(
+    return _needed_deletes(manifest, manifest.segments) != manifest.deletes or any(
         any(file.index_id not in wanted for file in entry.indexes)
         or any(map(defined.has_left, (*entry.vectors, *entry.texts)))
         for entry in manifest.segments
@@ -310,7 +340,7 @@ def has_dropped(manifest: Manifest, defined: Defined) -> bool:
 
 
 def drop_files(defined: Defined) -> Callable[[Manifest], Manifest | Refused]:
-    """Return the manifest edit that removes the files of dropped indexes and fields."""
+    """Return the manifest edit that removes the files that `has_dropped` finds."""
 
     def edit(manifest: Manifest) -> Manifest | Refused:
         wanted = {definition.index_id for definition in defined.indexes}
@@ -323,6 +353,6 @@ def drop_files(defined: Defined) -> Callable[[Manifest], Manifest | Refused]:
             )
             for entry in manifest.segments
         )
-        return msgspec.structs.replace(manifest, segments=segments)
+        return msgspec.structs.replace(manifest, segments=segments, deletes=_needed_deletes(manifest, segments))
 
     return edit

@@ -1,7 +1,8 @@
 """Garbage collection: deletes files that no manifest references or ever will. There are two kinds.
 
 Formerly referenced files. The coordinator remembers every file in the manifests that it has seen. Once neither the
-committed manifest nor its predecessor references a file, it is deleted as soon as no read can still use it.
+committed manifest nor its predecessor references a file, it is deleted as soon as no read can still use it. A quiet
+shard would retain its predecessor forever, so after `SUPERSEDED_S` the collector commits the manifest again, unchanged.
 
 Orphaned files, left by a writer that crashed or lost a race between writing and committing. A file's name contains the
 fencing token under which it was to be committed (`paths.Right`). It is garbage once that token is invalid, because then
@@ -42,7 +43,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from elanus.meta.catalog import combine, create, fetch, fetch_all, remove, remove_all, run, stored
+import msgspec
+
+from elanus.base.errors import Action, ElanusError
+from elanus.meta.catalog import Stored, combine, create, fetch, fetch_all, remove, remove_all, run, stored
+from elanus.meta.manifests import ShardEdit
 from elanus.meta.records import (
     DROPPED,
     Collection,
@@ -68,6 +73,10 @@ GIVEN_UP_MAX: Final = 4096
 """Abandoned attempts to remember; the next leader deletes the files of older ones."""
 DROPPED_MAX: Final = 1024
 """Tombstones to retain; late files of a collection without one are never deleted."""
+TRIM_EVERY: Final = 64
+"""Drops between two removals of the oldest tombstones."""
+SUPERSEDED_S: Final = 30.0
+"""How long files stay that only the previous manifest references."""
 ANY_VERSION: Final = 1 << 62
 
 
@@ -127,6 +136,9 @@ class Collector:
         self._seen_version: dict[str, int] = {}
         self._newest: dict[str, tuple[str, set[str]]] = {}
         """The key and the referenced files of each shard's newest seen manifest."""
+        self._retiring: dict[str, int] = {}
+        """The version of each shard whose previous manifest references files that the committed one does not."""
+        self._drop_count = 0
         self._events = context.events
         self._lead = context.right.number
         self._open_term = open_term
@@ -142,9 +154,8 @@ class Collector:
 
     async def start(self, catalog: Catalog) -> None:
         """List all files before any writer starts, and delete those that belong to no collection."""
-        if not catalog.collections:
-            return
-        for key in await self._objects.list(paths.COLLECTIONS_PREFIX):
+        keys = await self._objects.list(paths.COLLECTIONS_PREFIX)
+        for key in keys if catalog.collections else ():
             parts = key.split("/")
             if len(parts) < 3:
                 if key not in self._described:  # A power loss can undo recent deletions.
@@ -257,7 +268,31 @@ class Collector:
         newest = files_of(manifest) | {pointer.file.key}
         before = await self._named_before(pointer)
         self._newest[pointer.vchannel] = (pointer.file.key, newest)
+        if pointer.previous is not None and before - newest - {pointer.previous.key}:
+            if pointer.vchannel not in self._retiring:
+                self._runtime.tasks.spawn(self._retire_previous(pointer.vchannel), name="retire previous manifest")
+            self._retiring[pointer.vchannel] = pointer.version
         return newest | before
+
+    async def _retire_previous(self, vchannel: str) -> None:
+        """Commit the shard's manifest again if no other commit follows it in time."""
+
+        def edit(manifest: Manifest) -> Manifest:
+            return msgspec.structs.replace(manifest) if manifest.version == version else manifest
+
+        while True:
+            version = self._retiring[vchannel]
+            await self._runtime.clock.sleep(SUPERSEDED_S)
+            try:
+                await self._manifests.commit((ShardEdit(vchannel, edit),), (self._guard,))
+            except ElanusError as error:
+                if error.action is Action.FENCED:
+                    raise
+                self._events.warning("collector.failed", shard=vchannel, error=error.message)
+                continue
+            if self._retiring[vchannel] == version:
+                del self._retiring[vchannel]
+                return
 
     async def _named_before(self, pointer: ShardPointer) -> set[str]:
         """Return the keys of the previous manifest and its files, often cached from the last run."""
@@ -277,6 +312,7 @@ class Collector:
             self._known.pop(vchannel, None)
             self._seen_version.pop(vchannel, None)
             self._newest.pop(vchannel, None)
+            self._due.discard(vchannel)
             pointer = await fetch(self._meta, ShardPointer, shard_key(vchannel))
             if pointer is not None:
                 await run(self._meta, remove(pointer), (self._guard,))
@@ -287,15 +323,22 @@ class Collector:
         if record is not None:
             mark = create(Dropped(collection_id=collection.collection_id))
             await run(self._meta, combine((remove(record), mark)), (self._guard,))
+        if self._drop_count % TRIM_EVERY == 0:
+            await self._trim_tombstones()
+        self._drop_count += 1
+
+    async def _trim_tombstones(self) -> list[Stored[Dropped]]:
+        """Remove the oldest tombstones and return the others."""
+        marks = await fetch_all(self._meta, Dropped, DROPPED)
+        for part in remove_all(marks[:-DROPPED_MAX]):
+            await run(self._meta, part, (self._guard,))
+        return marks[-DROPPED_MAX:]
 
     async def collect_dropped(self) -> bool:
         """Delete late files of dropped collections. Return False if a channel must open first."""
-        marks = await fetch_all(self._meta, Dropped, DROPPED)
         settled = True
-        for mark in marks[-DROPPED_MAX:]:
+        for mark in await self._trim_tombstones():
             settled &= await self._collect_folder(mark.record.collection_id)
-        for part in remove_all(marks[:-DROPPED_MAX]):
-            await run(self._meta, part, (self._guard,))
         return settled
 
     async def _collect_folder(self, collection_id: int) -> bool:

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Sequence, Set
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -28,6 +29,7 @@ import msgspec
 from elanus.base.errors import PASSING, ElanusError, TooLargeError, check
 from elanus.base.limits import MIB
 from elanus.base.runtime.error_isolation import contained
+from elanus.base.runtime.interfaces import Job
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.index.errors import IndexBuildError
 from elanus.meta.catalog import elected
@@ -60,6 +62,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     plan_builds,
     plan_compactions,
     plan_rewrites,
+    reclaimable_from,
     replace_segments,
     row_expiry_of,
     unfolded,
@@ -145,11 +148,14 @@ class Background:
         self._workers = workers
         self._looking: set[int] = set()
         self._tasks: dict[int, list[_Task]] = {}
+        self._task_count = 0
         self._limits = limits
         self._merged_bytes_max = limits.segment_bytes_max
         """Of merges that nobody asked for; less once no data node had the memory for one, or for an index."""
-        self._dirty: dict[int, float] = {}
-        self._expiries: dict[int, float] = {}
+        self._dirty: OrderedDict[int, float] = OrderedDict()
+        """When each collection that awaits a look last changed, oldest first."""
+        self._timers: dict[int, tuple[float, Job]] = {}
+        """When a collection next has space to reclaim, and the task that marks it then."""
         self._loop = Loop(context.runtime, "background work", self._begin_looks, Pace(), context.events)
         self._compactions = Compactions(limits.segment_bytes_max)
         self._failures: dict[tuple[int, int], str] = {}
@@ -166,14 +172,15 @@ class Background:
     def mark(self, collection_id: int) -> None:
         """The collection has changed; look at it."""
         self._dirty[collection_id] = self._runtime.clock.monotonic_s()
+        self._dirty.move_to_end(collection_id)
         self._loop.wake()
 
     # --- the loop ---------------------------------------------------------------------------------------------------
     async def _begin_looks(self) -> None:
-        while idle := [one for one in self._dirty if one not in self._looking]:
-            if len(self._looking) >= LOOKS_MAX or sum(map(len, self._tasks.values())) >= TASKS_MAX:
+        while len(self._looking) < LOOKS_MAX and self._task_count < TASKS_MAX:
+            collection_id = next((one for one in self._dirty if one not in self._looking), None)
+            if collection_id is None:
                 break
-            collection_id = min(idle, key=lambda one: self._dirty[one])
             marked_s = self._dirty.pop(collection_id)
             self._looking.add(collection_id)
             self._runtime.tasks.spawn(self._look(collection_id, marked_s), name="background look")
@@ -185,6 +192,7 @@ class Background:
             collection = self._existing(collection_id)
             if collection is None:
                 self._compactions.forget(collection_id)
+                self._cancel_timer(collection_id)
                 return
             if self._quarantine.reason(collection_id):
                 return
@@ -258,7 +266,7 @@ class Background:
         few = self._policy(collection, 2)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
         replaced |= merged_soon(manifest, merging, few)
-        self._await_expiry(collection, without_segments(free, replaced))
+        self._await_reclaimable(collection, without_segments(free, replaced))
         return replaced, waits
 
     async def _begin_builds(self, collection: Collection, manifest: Manifest) -> bool:
@@ -303,35 +311,39 @@ class Background:
             expire_before(ttl_ms(collection.properties), purge_ms),
             tuple(field.field_id for field in collection.schema.fields if field.is_function_output),
             expiry_of_rows(collection.properties, collection.schema, purge_ms),
+            compose(purge_ms),
+            Defined(collection.schema, collection.built_indexes),
         )
 
-    # --- time to live -----------------------------------------------------------------------------------------------
+    # --- reclaiming space -------------------------------------------------------------------------------------------
     def _purge_ms(self) -> int:
         """What was gone by then leaves the files: no pinned read may see it any more."""
         return max(0, self._runtime.clock.now_ms() - self._limits.retention_ms)
 
-    def _await_expiry(self, collection: Collection, manifest: Manifest) -> None:
-        """Look at the collection again when the next of its segments has outlived its time."""
-        lifetime_ms, purged = ttl_ms(collection.properties), expiry_of_rows(collection.properties, collection.schema, 0)
-        first_ms = math.inf
-        if lifetime_ms:
-            first_ms = min((physical_ms(expiry_of(one)) + lifetime_ms for one in manifest.segments), default=math.inf)
-        elif purged is not None:
-            first_us = min((row_expiry_of(one, purged.field_id) for one in manifest.segments), default=math.inf)
-            first_ms = first_us / 1000
-        if math.isinf(first_ms):
-            return
-        wait_s = max(1.0, (first_ms - self._purge_ms()) / 1000 + 1)
-        due_s = self._runtime.clock.monotonic_s() + wait_s
-        if due_s < self._expiries.get(collection.collection_id, float("inf")):
-            self._expiries[collection.collection_id] = due_s
-            self._runtime.tasks.spawn(self._mark_at(collection.collection_id, due_s), name="expiry")
+    def _await_reclaimable(self, collection: Collection, manifest: Manifest) -> None:
+        """Look at the collection again when the first of its segments has enough deleted or expired rows to purge."""
+        segments, ratio = manifest.segments, self._limits.deleted_ratio_min
+        deleted = (reclaimable_from(one, manifest, ratio) for one in segments)
+        times_ms: list[float] = [physical_ms(int(one)) for one in deleted if math.isfinite(one)]
+        if lifetime_ms := ttl_ms(collection.properties):
+            times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)
+        elif (expiry := expiry_of_rows(collection.properties, collection.schema, 0)) is not None:
+            times_ms += (row_expiry_of(one, expiry.field_id) / 1000 for one in segments)
+        wait_s = max(1.0, (min(times_ms, default=math.inf) - self._purge_ms()) / 1000 + 1)
+        collection_id, due_s = collection.collection_id, self._runtime.clock.monotonic_s() + wait_s
+        if due_s < self._timers.get(collection_id, (math.inf,))[0]:
+            self._cancel_timer(collection_id)
+            job = self._runtime.tasks.spawn(self._mark_at(collection_id, due_s), name="expiry")
+            self._timers[collection_id] = due_s, job
 
     async def _mark_at(self, collection_id: int, due_s: float) -> None:
         await self._runtime.clock.sleep(max(0.0, due_s - self._runtime.clock.monotonic_s()))
-        if self._expiries.get(collection_id) == due_s:
-            del self._expiries[collection_id]
-            self.mark(collection_id)
+        del self._timers[collection_id]
+        self.mark(collection_id)
+
+    def _cancel_timer(self, collection_id: int) -> None:
+        if collection_id in self._timers:
+            self._timers.pop(collection_id)[1].cancel()
 
     # --- tasks ------------------------------------------------------------------------------------------------------
     def _begin(self, collection_id: int, vchannel: str, task: _Task, steps: Coroutine[Any, Any, None]) -> None:
@@ -345,6 +357,7 @@ class Background:
                 if not again and not self._compactions.is_waiting(collection_id):
                     return
             finally:
+                self._task_count -= 1
                 self._tasks[collection_id].remove(task)
                 if not self._tasks[collection_id]:
                     del self._tasks[collection_id]
@@ -355,6 +368,7 @@ class Background:
             else:
                 self._dirty.setdefault(collection_id, now_s)
 
+        self._task_count += 1
         self._tasks.setdefault(collection_id, []).append(task)
         self._runtime.tasks.spawn(take(), name="background task")
 

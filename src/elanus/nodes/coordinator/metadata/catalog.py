@@ -1,14 +1,19 @@
-"""The catalog in the coordinator's memory: what the meta store holds, by name and by id.
+"""The catalog in the coordinator's memory: the meta store's records, indexed by name and by id.
 
-It is read when the coordinator is elected. After each transaction the coordinator reads back the records that were
-changed; nobody else writes them.
+It is read when the coordinator is elected. After each transaction the coordinator reads back the records that it
+changed; no other process writes them. The indexes are updated per record, so no lookup or read-back scans the catalog.
+While a read is in flight, or after it has failed, lookups return the previous state: a collection must not appear to be
+gone because the meta store is unreachable.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
-from elanus.meta.catalog import Stored, fetch, fetch_all
+from elanus.meta.catalog import Stored
+from elanus.meta.catalog import stored as decoded
 from elanus.meta.records import (
     ALIASES,
     COLLECTIONS,
@@ -16,6 +21,7 @@ from elanus.meta.records import (
     GROUP_CONFIGS,
     LOADS,
     Alias,
+    CatalogRecord,
     Collection,
     CollectionState,
     Database,
@@ -24,11 +30,21 @@ from elanus.meta.records import (
     collection_key,
     load_key,
 )
-from elanus.meta.store import MetaStore
+from elanus.meta.store import Item, MetaStore
+from elanus.model.channel import pchannel_of
 from elanus.model.errors import AliasNotFoundError, CollectionNotFoundError, DatabaseNotFoundError
 from elanus.model.requests import CollectionRequest
 from elanus.model.resource_groups import DEFAULT_GROUP_CONFIG, DEFAULT_RESOURCE_GROUP, ResourceGroupConfig
 from elanus.model.schema import DEFAULT_DATABASE
+
+_KINDS: Final[Mapping[str, type[CatalogRecord]]] = {
+    COLLECTIONS: Collection,
+    LOADS: LoadRecord,
+    DATABASES: Database,
+    ALIASES: Alias,
+    GROUP_CONFIGS: GroupConfigs,
+}
+"""The cached kinds of record, by key prefix."""
 
 
 class Catalog:
@@ -41,43 +57,97 @@ class Catalog:
         self.aliases: dict[tuple[int, str], Stored[Alias]] = {}
         self.loads: dict[int, Stored[LoadRecord]] = {}
         self.stored_configs: Stored[GroupConfigs] | None = None
-        self._names: dict[tuple[int, str], int] = {}
+        self._records: dict[str, Stored[Any]] = {}
+        self._databases_by_id: dict[int, Database] = {}
+        self._names: dict[int, dict[str, int]] = {}
+        """Collection ids by database id and name, without the collections that are being dropped."""
+        self._alias_names: dict[int, set[str]] = {}
+        self._replicas: dict[int, list[tuple[str, int]]] = {}
+        """(pchannel, replica count) for the shards of each collection that has several replicas."""
+        self._replica_counts = Counter[tuple[str, int]]()
 
     async def refresh(self) -> None:
-        """Read everything anew. Questions asked meanwhile, or after a read that failed, are answered as before."""
-        databases = await fetch_all(self._meta, Database, DATABASES)
-        collections = await fetch_all(self._meta, Collection, COLLECTIONS)
-        aliases = await fetch_all(self._meta, Alias, ALIASES)
-        loads = await fetch_all(self._meta, LoadRecord, LOADS)
-        stored_configs = await fetch(self._meta, GroupConfigs, GROUP_CONFIGS)
-        self.databases = {one.record.name: one for one in databases}
-        self.collections = {one.record.collection_id: one for one in collections}
-        self.aliases = {(one.record.database_id, one.record.name): one for one in aliases}
-        self.loads = {one.record.collection_id: one for one in loads}
-        self.stored_configs = stored_configs
-        self._names = {
-            (one.record.database_id, one.record.name): one.record.collection_id
-            for one in collections
-            if one.record.state is CollectionState.CREATED
-        }
+        """Read all records again."""
+        items = {item.key: item for prefix in _KINDS for item in await self._meta.range(prefix)}
+        self._apply({**dict.fromkeys(self._records), **items})
 
     async def refresh_collection(self, collection_id: int) -> None:
-        """Read one collection's records anew. Questions asked meanwhile, or after a read that failed, are answered as
-        before: a collection must not seem to be gone because the meta store does not answer."""
-        load = await fetch(self._meta, LoadRecord, load_key(collection_id))
-        stored = await fetch(self._meta, Collection, collection_key(collection_id))
-        for name in [name for name, known in self._names.items() if known == collection_id]:
-            del self._names[name]
-        if stored is None:
-            self.collections.pop(collection_id, None)
-        else:
-            self.collections[collection_id] = stored
-            if stored.record.state is CollectionState.CREATED:
-                self._names[(stored.record.database_id, stored.record.name)] = collection_id
-        if load is None:
-            self.loads.pop(collection_id, None)
-        else:
-            self.loads[collection_id] = load
+        """Read one collection's records again."""
+        await self.refresh_keys((load_key(collection_id), collection_key(collection_id)))
+
+    async def refresh_keys(self, keys: Iterable[str]) -> None:
+        """Read these records again; keys of other kinds are ignored."""
+        self._apply({key: await self._meta.get(key) for key in keys if key.startswith(tuple(_KINDS))})
+
+    def _apply(self, items: Mapping[str, Item | None]) -> None:
+        """Replace the changed records atomically; None stands for a record that is gone."""
+        changes: dict[str, Stored[Any] | None] = {}
+        for key, item in items.items():
+            known = self._records.get(key)
+            if (known and known.mod_revision) != (item and item.mod_revision):
+                kind = next(kind for prefix, kind in _KINDS.items() if key.startswith(prefix))
+                changes[key] = None if item is None else decoded(kind, item)
+        for key in changes.keys() & self._records.keys():
+            self._remove(self._records.pop(key).record)
+        for key, new in changes.items():
+            if new is not None:
+                self._records[key] = new
+                self._add(new)
+
+    def _add(self, stored: Stored[Any]) -> None:
+        match stored.record:
+            case Collection() as record:
+                self.collections[record.collection_id] = stored
+                if record.state is CollectionState.CREATED:
+                    self._names.setdefault(record.database_id, {})[record.name] = record.collection_id
+                self._count_replicas(record.collection_id)
+            case LoadRecord() as load:
+                self.loads[load.collection_id] = stored
+                self._count_replicas(load.collection_id)
+            case Database() as database:
+                self.databases[database.name] = stored
+                self._databases_by_id[database.database_id] = database
+            case Alias() as alias:
+                self.aliases[alias.database_id, alias.name] = stored
+                self._alias_names.setdefault(alias.collection_id, set()).add(alias.name)
+            case GroupConfigs():
+                self.stored_configs = stored
+
+    def _remove(self, record: CatalogRecord) -> None:
+        match record:
+            case Collection():
+                del self.collections[record.collection_id]
+                names = self._names.get(record.database_id, {})
+                if names.get(record.name) == record.collection_id:
+                    del names[record.name]
+                    if not names:
+                        del self._names[record.database_id]
+                self._count_replicas(record.collection_id)
+            case LoadRecord():
+                del self.loads[record.collection_id]
+                self._count_replicas(record.collection_id)
+            case Database():
+                del self.databases[record.name], self._databases_by_id[record.database_id]
+            case Alias():
+                del self.aliases[record.database_id, record.name]
+                self._alias_names[record.collection_id].discard(record.name)
+                if not self._alias_names[record.collection_id]:
+                    del self._alias_names[record.collection_id]
+            case GroupConfigs():
+                self.stored_configs = None
+
+    def _count_replicas(self, collection_id: int) -> None:
+        if collection_id in self._replicas:
+            self._replica_counts -= Counter(self._replicas.pop(collection_id))
+        known, load = self.collections.get(collection_id), self.loads.get(collection_id)
+        if known is not None and load is not None and load.record.replica_count > 1:
+            shards = [(pchannel_of(one), load.record.replica_count) for one in known.record.vchannels]
+            self._replicas[collection_id] = shards
+            self._replica_counts.update(shards)
+
+    def replicas_by_channel(self) -> dict[str, int]:
+        """Return the largest replica count among the loaded collections of each pchannel, where it exceeds one."""
+        return dict(sorted(self._replica_counts))
 
     @property
     def group_configs(self) -> dict[str, ResourceGroupConfig]:
@@ -112,7 +182,7 @@ class Catalog:
 
     def find(self, database_id: int, name: str) -> Stored[Collection] | None:
         """The collection of that name or alias."""
-        collection_id = self._names.get((database_id, name))
+        collection_id = self._names.get(database_id, {}).get(name)
         if collection_id is None:
             alias = self.aliases.get((database_id, name))
             if alias is None:
@@ -122,7 +192,7 @@ class Catalog:
 
     def is_name(self, database_id: int, name: str) -> bool:
         """Whether a collection (not an alias) has that name."""
-        return (database_id, name) in self._names
+        return name in self._names.get(database_id, ())
 
     def alias(self, database: str, name: str) -> Stored[Alias]:
         """The alias of that name."""
@@ -134,21 +204,24 @@ class Catalog:
 
     def aliases_of(self, collection_id: int) -> tuple[str, ...]:
         """Names of the aliases of a collection, sorted."""
-        return tuple(
-            sorted(one.record.name for one in self.aliases.values() if one.record.collection_id == collection_id)
-        )
+        return tuple(sorted(self._alias_names.get(collection_id, ())))
 
     def in_database(self, database_id: int) -> list[Collection]:
         """Collections of a database, by name."""
-        names = sorted((name, cid) for (home, name), cid in self._names.items() if home == database_id)
+        names = sorted(self._names.get(database_id, {}).items())
         return [self.collections[collection_id].record for _, collection_id in names]
+
+    def collection_count(self, database_id: int | None = None) -> int:
+        """Return the number of collections in one database, or in all, without those that are being dropped."""
+        if database_id is None:
+            return sum(map(len, self._names.values()))
+        return len(self._names.get(database_id, ()))
 
     def database_properties(self, database_id: int) -> Mapping[str, str]:
         """Properties of a database by id."""
-        return next(
-            (one.record.properties for one in self.databases.values() if one.record.database_id == database_id), {}
-        )
+        database = self._databases_by_id.get(database_id)
+        return {} if database is None else database.properties
 
     def database_name(self, database_id: int) -> str:
         """Name of a database by id."""
-        return next(one.record.name for one in self.databases.values() if one.record.database_id == database_id)
+        return self._databases_by_id[database_id].name

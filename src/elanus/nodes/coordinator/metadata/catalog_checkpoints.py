@@ -4,9 +4,10 @@ A checkpoint and the manifests that its pointers reference suffice to rebuild a 
 since the newest checkpoint (`ddl_log`), and retains it until a checkpoint covers it.
 
 A checkpoint's cost grows with the catalog, and DDL operations can come in thousands, so those that arrive during a
-write or the following pause share the next checkpoint. The pause is proportional to the write time, which keeps
-checkpoints to a small share of the coordinator's time. DDL returns without waiting for its checkpoint. Each leader
-starts with one, since its predecessor may have ended before writing its last. The newest few are retained.
+write or the following pause share the next checkpoint. The pause is proportional to the checkpoint's size and write
+time, which keeps checkpoints to a small, constant share of the coordinator's time and disk bandwidth. DDL returns
+without waiting for its checkpoint. Each leader starts with one, since its predecessor may have ended before writing its
+last. The newest few are retained.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import asyncio
 from typing import Final
 
 from elanus.base.errors import ElanusError, UnavailableError
+from elanus.base.limits import KIB
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.catalog import create_or_replace, fetch, run, write_snapshot
 from elanus.meta.records import LAST_DEFINITION, SAVED_DEFINITION, LastDefinition, SavedDefinition
@@ -27,6 +29,8 @@ KEPT: Final = 4
 PAUSE_S: Final = 1.0
 PAUSE_SHARE: Final = 20
 """The pause after a checkpoint, as a multiple of its write time."""
+BYTES_PER_S: Final = 128 * KIB
+"""The average write rate that checkpoints do not exceed during continuous DDL."""
 FIRST_S_MAX: Final = 20.0
 """How long a store's first DDL operation waits for the first checkpoint."""
 
@@ -64,17 +68,18 @@ class CatalogSnapshots:
         clock = self._context.runtime.clock
         begun_s = clock.monotonic_s()
         try:
-            await self._write()
+            size_bytes = await self._write()
         except ElanusError:
             await clock.sleep(PAUSE_S)
             raise
-        await clock.sleep(max(PAUSE_S, PAUSE_SHARE * (clock.monotonic_s() - begun_s)))
+        await clock.sleep(max(PAUSE_S, size_bytes / BYTES_PER_S, PAUSE_SHARE * (clock.monotonic_s() - begun_s)))
 
-    async def _write(self) -> None:
+    async def _write(self) -> int:
+        """Write a checkpoint and return its size."""
         context = self._context
         number = (await self._ids.allocate(1)).first
         last = await fetch(context.meta, LastDefinition, LAST_DEFINITION)
-        await write_snapshot(context.runtime, context.meta, context.objects, number)
+        file = await write_snapshot(context.runtime, context.meta, context.objects, number)
         old = await fetch(context.meta, SavedDefinition, SAVED_DEFINITION)
         new = SavedDefinition(number=0 if last is None else last.record.number)
         if old is None or old.record != new:
@@ -82,3 +87,4 @@ class CatalogSnapshots:
         self._are_there.set()
         for key in sorted(await context.objects.list(paths.CATALOG_PREFIX))[:-KEPT]:
             await context.objects.delete(key)
+        return file.size_bytes

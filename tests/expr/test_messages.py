@@ -76,20 +76,20 @@ def test_a_refusal_names_the_way_out(words: str, accepted: str, refused: str) ->
 @pytest.mark.parametrize(
     ("text", "way_out"),
     [
-        ("n == '1'", "numbers stand without quotes"),
-        ("name == 1", "strings stand in quotes"),
-        ("ok == 'true'", "true and false stand without quotes"),
-        ("name == x", "a string stands in quotes"),
-        ("n == 1 And ok == true", "in small letters"),
-        ("`n` == 1", "names stand without quotes"),
-        ("{'n': {'$gt': 1}}", "a filter is a text"),
+        ("n == '1'", "write numbers without quotes"),
+        ("name == 1", "write strings in quotes"),
+        ("ok == 'true'", "true and false without quotes"),
+        ("name == x", "quote a string literal"),
+        ("n == 1 And ok == true", "in lower case"),
+        ("`n` == 1", "names without quotes"),
+        ("{'n': {'$gt': 1}}", "a filter is a string"),
         ("SELECT * FROM c WHERE n = 1", "the condition alone"),
         ("n == 1 order by n", "parameters of the call"),
         ("name == 'x", "a string is not closed"),
-        (r"name == '\ud83d'", "an escape names half of a character"),
+        (r"name == '\ud83d'", "an escape is an unpaired surrogate"),
         # What looks like another fault, and is none.
-        ("n is null and name == 1", "strings stand in quotes"),
-        ("name == ' = None' and n == 'x'", "numbers stand without quotes"),
+        ("n is null and name == 1", "write strings in quotes"),
+        ("name == ' = None' and n == 'x'", "write numbers without quotes"),
     ],
 )
 def test_a_refusal_names_the_cause(text: str, way_out: str) -> None:

@@ -148,7 +148,7 @@ def test_what_is_not_on_the_path_stays_as_written() -> None:
     "path", ["", "a", '["a"', "[a]", "[-1]", "[01]", '["a"] [1]', '["a"].b', '["\\x"]', "[1]" * 65]
 )
 def test_what_is_no_path_is_refused(path: str) -> None:
-    with pytest.raises(BadParameterError, match="is none in a JSON field"):
+    with pytest.raises(BadParameterError, match="is not a valid JSON path"):
         json_steps(path)
 
 

@@ -1,14 +1,13 @@
-"""Rows as clients send them, on their way to being stored: checked, shaped, filled up, and given to their shards.
+"""Prepares incoming rows for storage: validation, conversion, default values and routing to shards.
 
-The proxy does so for the rows of each request, data nodes for those of files that are imported. Nothing here waits or
-asks anybody.
+The proxy uses this package for requests, and data nodes for imported files. Nothing here waits or calls another role.
 
-- `schema` says which schemas there may be, `names` which names of fields, and `rules` what a schema demands of rows.
-- `sent` checks the columns of a request, `values` the values of one column; `forms` turns times and shapes into the
-  form they are stored in, and back; `structs` and `array_operations` know lists.
-- `fill` gives every row a value for the fields that were not sent.
-- `routing` tells the shard and the partition of each row.
-- `updates` and `conditions` say what a partial upsert does to rows that are there, and to which.
-- `files` reads rows out of files: `documents` finds those of JSON, `parquet` and `tables` know columns, and `written`
-  makes columns of values as JSON has them.
+- `schema` validates schemas, `names` validates field names, and `rules` holds what a schema requires of rows.
+- `validate_request` checks a request's columns, and `validate_column` the values of one column. `time_and_geometry`
+  converts timestamps and geometries to and from their stored form. `structs` and `array_operations` handle arrays.
+- `defaults` fills in the fields that were not sent.
+- `routing` computes each row's shard and partition.
+- `field_ops` and `write_conditions` define what a partial upsert does to existing rows, and to which.
+- `files` reads rows from files, using `json_reader` and `parquet`. `from_arrow` and `from_json` convert the values to
+  columns.
 """

@@ -1,8 +1,7 @@
-"""What a partial upsert may do to an array instead of replacing it: append elements, remove equal ones, put another one
-in a place.
+"""Array operations of a partial upsert: append elements, remove equal elements, or replace one element.
 
-Whole columns at once: an array column is its elements and the row of each, so that each operation is a rearrangement of
-elements. To append and remove, a row without an array counts as an empty one.
+They work on whole columns. An array column is its flat elements plus the row of each, so every operation is a
+rearrangement of elements. For append and remove, a null array counts as empty.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from elanus.model.types import DataType
 
 
 def operated(field: FieldSchema, operation: FieldOperation, current: Column, payload: Column) -> Column:
-    """The arrays after the operation; rows of `current` and `payload` (ARRAY columns of equal length) correspond."""
+    """Apply APPEND or REMOVE row by row. `current` and `payload` are ARRAY columns of equal length."""
     if operation is FieldOperation.APPEND:
         result = _appended(current.values, payload.values)
         longest = int(np.asarray(pc.list_value_length(result)).max(initial=0))
@@ -32,7 +31,10 @@ def operated(field: FieldSchema, operation: FieldOperation, current: Column, pay
 
 
 def with_elements(field: FieldSchema, index: int, current: Column, payload: Column) -> Column:
-    """The arrays, or lists of vectors, with the one element of each row of `payload` at this place, which each has."""
+    """Replace element `index` of each array or vector array with that row's single `payload` element.
+
+    Every row must have an element at `index`.
+    """
     lengths = element_counts(field, current.values).astype(np.int64)
     places = np.cumsum(lengths) - lengths + index
     values: pa.Array = current.values
@@ -50,7 +52,7 @@ def with_elements(field: FieldSchema, index: int, current: Column, payload: Colu
 
 
 def _vectors(values: pa.Array, width: int) -> np.ndarray:
-    """The vectors of all rows, (vectors, bytes)."""
+    """Return the vectors of all rows, with shape (vectors, bytes)."""
     _, offsets, data = values.buffers()
     if data is None:
         return np.empty((0, width), np.uint8)
@@ -63,7 +65,7 @@ def _either(first: Mask | None, second: Mask | None) -> Mask | None:
 
 
 def _parts(values: pa.Array) -> tuple[pa.Array, Rows, Rows]:
-    """Elements, the length of each row, and the row of each element."""
+    """Return the flat elements, the length of each row, and the row of each element."""
     lengths = np.asarray(pc.list_value_length(values)).astype(np.int64)
     return values.flatten(), lengths, np.repeat(np.arange(len(values)), lengths)
 
@@ -91,7 +93,7 @@ def _removed(current: pa.Array, payload: pa.Array) -> pa.Array:
     elements, lengths, rows = _parts(current)
     unwanted, _, unwanted_rows = _parts(payload)
     joined = pa.concat_arrays([elements, unwanted])
-    # Nulls have a code, too: to remove null is to remove nulls.
+    # Nulls get a code too, so that removing null removes null elements.
     codes = np.asarray(pc.dictionary_encode(joined, null_encoding="encode").indices).astype(np.int64)
     width = int(codes.max(initial=0)) + 1
     pairs = np.concatenate([rows, unwanted_rows]) * width + codes

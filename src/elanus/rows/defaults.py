@@ -1,4 +1,4 @@
-"""Rows made whole: what stands in the fields that were not sent, or were sent as null."""
+"""Fills in defaults and nulls for fields that were omitted or sent as null."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ EMPTY_OBJECT: Final = b"{}"
 
 
 def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count: int) -> dict[int, Column]:
-    """Columns of all stored fields but an absent automatic primary key, by field id: defaults and nulls where nothing
-    was sent, or a refusal naming the field."""
+    """Return a column for every field by id, except an omitted auto id and function outputs.
+
+    Omitted fields get their default or null. Raises BadParameterError if a required field is missing.
+    """
     result: dict[int, Column] = {}
     structs = {name.partition("[")[0] for name in columns if "[" in name}
     for field in schema.fields:
@@ -36,7 +38,7 @@ def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count:
 
 
 def missing_part(schema: CollectionSchema, part: FieldSchema, columns: Mapping[str, Column]) -> Column:
-    """What stands in a part of structs that was not sent with the others: nulls, or a refusal if it can have none."""
+    """Return null elements for an omitted sub-field. Raises BadParameterError if they are not nullable."""
     if not part.element_nullable:
         raise BadParameterError(f"fieldSchema({part.name}) has no corresponding fieldData pass in")
     like = next(one for one in schema.fields_of(part.struct_name) if one.name in columns)
@@ -44,7 +46,7 @@ def missing_part(schema: CollectionSchema, part: FieldSchema, columns: Mapping[s
 
 
 def absent(field: FieldSchema, row_count: int) -> Column:
-    """What rows hold in a field that was not sent."""
+    """Return the column for an omitted field. Raises BadParameterError if the field is required."""
     if field.is_dynamic:
         return constant(field, EMPTY_OBJECT, row_count)
     if field.default is not None:
@@ -55,7 +57,7 @@ def absent(field: FieldSchema, row_count: int) -> Column:
 
 
 def constant(field: FieldSchema, value: Any, row_count: int) -> Column:
-    """`row_count` times `value`."""
+    """Return a column with `value` in every row."""
     dtype = NUMPY_DTYPES.get(field.data_type)
     if dtype is not None:
         return Column(np.full(row_count, value, dtype))
@@ -63,7 +65,7 @@ def constant(field: FieldSchema, value: Any, row_count: int) -> Column:
 
 
 def filler(field: FieldSchema, row_count: int) -> Any:
-    """Values that stand where rows have none."""
+    """Return the placeholder values stored in null rows."""
     dtype = NUMPY_DTYPES.get(field.data_type)
     if dtype is not None and field.data_type.is_vector:
         return np.zeros((row_count, field.width), dtype)
@@ -74,7 +76,7 @@ def filler(field: FieldSchema, row_count: int) -> Any:
 
 
 def filled(field: FieldSchema, column: Column, value: Any) -> Column:
-    """The column with `value` where it had none."""
+    """Replace the column's nulls with `value`."""
     if column.valid is None:
         return column
     if isinstance(column.values, np.ndarray):
@@ -84,7 +86,7 @@ def filled(field: FieldSchema, column: Column, value: Any) -> Column:
 
 
 def as_keys(field: FieldSchema, ids: Column) -> Column:
-    """Ids as values of the primary key field; as VARCHAR the decimal digits."""
+    """Convert auto ids to the primary key's type: decimal strings for VARCHAR."""
     if field.data_type is DataType.VARCHAR:
         return Column(pa.array(ids.values).cast(pa.large_string()))
     return ids

@@ -1,4 +1,4 @@
-"""What a partial upsert is to do to fields instead of replacing them whole, found right before anything is read."""
+"""The per-field operations of a partial upsert, validated before any row is read."""
 
 from __future__ import annotations
 
@@ -26,20 +26,22 @@ _LABELS: Final = {
     FieldOperation.REPLACE_AT: "PATH_REPLACE",
 }
 _NARROW: Final = frozenset((DataType.INT8, DataType.INT16, DataType.INT32))
-"""Element types that the wire does not tell apart; their ranges are checked with the values."""
+"""Element types that share one wire type. Their ranges are checked with the values."""
 _ELEMENT: Final = re.compile(rf"\[({INDEX})\](?:\[([^\[\]\s]+)\])?")
 
 
 class Change(NamedTuple):
-    """Of one field; `steps` of REPLACE_AT."""
+    """The operation on one field. `steps` is the path for REPLACE_AT."""
 
     operation: FieldOperation
     steps: Steps = ()
 
 
 def checked_updates(rules: RowRules, request: InsertRequest) -> Mapping[str, Change]:
-    """The changes by field name, of an array of structs those of its parts. Fields that are only replaced are left
-    out."""
+    """Validate the request's operations and return them by field name, or by sub-field for a struct array.
+
+    Fields that are simply replaced are omitted.
+    """
     sent = {incoming.name: incoming for incoming in request.fields}
     structs = {struct.name for struct in rules.schema.structs}
     seen: set[str] = set()
@@ -90,12 +92,12 @@ def _in_field(field: FieldSchema, update: FieldUpdate) -> Change:
 
 
 def _in_struct(rules: RowRules, update: FieldUpdate, sent: Mapping[str, IncomingField]) -> dict[str, Change]:
-    """A whole element, or one part of it. Of a whole one parts that may be null can be left out."""
+    """Validate replacing a struct element or one of its sub-fields. A whole element may omit nullable ones."""
     index, part = _element(update)
     parts = {field.name: field.part_name for field in rules.schema.fields_of(update.field)}
     wanted = {name for name, own in parts.items() if part in ("", own)}
     if not wanted:
-        raise BadParameterError(f'field "{update.field}" has no part "{part}"')
+        raise BadParameterError(f'field "{update.field}" has no sub-field "{part}"')
     given = parts.keys() & sent.keys()
     if not given or given - wanted or any(not rules.fields[name].element_nullable for name in wanted - given):
         told = ", ".join(sorted(parts[name] for name in wanted))
@@ -104,7 +106,7 @@ def _in_struct(rules: RowRules, update: FieldUpdate, sent: Mapping[str, Incoming
 
 
 def _element(update: FieldUpdate) -> tuple[int, str]:
-    """The place of an element, and the part of it that is meant; none for the whole."""
+    """Parse an element path into its index and sub-field name, which is empty for the whole element."""
     found = _ELEMENT.fullmatch(update.path)
     if found is None:
         _refuse_path(update)
@@ -113,15 +115,15 @@ def _element(update: FieldUpdate) -> tuple[int, str]:
 
 def _refuse_path(update: FieldUpdate) -> NoReturn:
     raise BadParameterError(
-        f'path {update.path!r} names no place in field "{update.field}"',
-        expected="[0] for an element, [0][part] for a part of a struct",
+        f'path {update.path!r} is not a valid path in field "{update.field}"',
+        expected="[0] for an element, [0][name] for a sub-field of a struct",
     )
 
 
 def _check_payload(field: FieldSchema, operation: FieldOperation, sent: IncomingField) -> None:
     values = sent.column.values
     if not isinstance(values, pa.Array) or not pa.types.is_large_list(values.type):
-        return  # refused with the other columns
+        return  # rejected later by column validation
     narrow = {sent.element_type, field.element_type} <= _NARROW
     if sent.element_type is not field.element_type and not narrow and len(values.flatten()):
         raise BadParameterError(
@@ -138,7 +140,7 @@ def _check_payload(field: FieldSchema, operation: FieldOperation, sent: Incoming
 
 
 def check_replacements(rules: RowRules, changes: Mapping[str, Change], sent: Mapping[str, Column]) -> None:
-    """Each row brings one value for the place that a path names."""
+    """Require exactly one non-null value per row for every REPLACE_AT operation."""
     for name, change in changes.items():
         if change.operation is not FieldOperation.REPLACE_AT or name not in sent:
             continue
@@ -153,7 +155,7 @@ def check_replacements(rules: RowRules, changes: Mapping[str, Change], sent: Map
 
 
 def changed(field: FieldSchema, change: Change, keys: Column, current: Column, payload: Column) -> Column:
-    """The field after the change; rows of `keys`, `current` and `payload` correspond."""
+    """Apply a change to a field. The rows of `keys`, `current` and `payload` correspond."""
     if change.operation is not FieldOperation.REPLACE_AT:
         return operated(field, change.operation, current, payload)
     if current.valid is not None and not current.valid.all():
@@ -173,5 +175,5 @@ def changed(field: FieldSchema, change: Change, keys: Column, current: Column, p
 
 
 def key_at(keys: Column, row: int) -> Any:
-    """A key as the client wrote it."""
+    """Return a row's primary key as a Python value."""
     return keys.values[row : row + 1].tolist()[0]

@@ -1,7 +1,7 @@
-"""Rows out of files that somebody has written, a piece at a time: Parquet, Arrow, JSON, JSON lines, CSV and NumPy.
+"""Reads rows in chunks from user files: Parquet, Arrow, JSON, JSON Lines, CSV and NumPy.
 
-Files come in groups: one file of rows, or one NumPy array for each field, named as the field. A file is given as mapped
-memory, of which only the piece that is read takes room.
+Files come in groups: one file of rows, or one NumPy array per field, named after the field. Files are passed
+memory-mapped, so only the chunk being read takes up memory.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from elanus.rows.json_reader import PIECE_BYTES, json_objects_of
 from elanus.rows.parquet import open_parquet, parquet_batches
 
 TABLE_PIECE_BYTES: Final = 16 * MIB
-"""Of tables, whose values take as much room when they are read."""
+"""Chunk size for columnar formats, whose values take the same space once read."""
 TABLE_PIECE_ROWS_MAX: Final = 65_536
 _SCALAR_BYTES: Final = 32
 _HEADER_BYTES_MAX: Final = 1 * MIB
 _ARROW_MAGIC: Final = b"ARROW1"
-"""How a file begins, and a stream does not."""
+"""Starts an Arrow IPC file, but not an IPC stream."""
 _ROW_BYTES_MIN: Final = 4
-"""No row of text is shorter: it holds a vector."""
+"""A lower bound on the size of a row in a text format, since every row has a vector."""
 
 
 class FileKind(StrEnum):
-    """By the ending of their names."""
+    """File formats, by file name extension."""
 
     PARQUET = "parquet"
     ARROW = "arrow"
@@ -51,7 +51,7 @@ class FileKind(StrEnum):
 
 
 USED_IN_PLACE: Final = frozenset((FileKind.ARROW, FileKind.NUMPY))
-"""Columns of these may lie in the file, as long as somebody has them."""
+"""Formats whose columns may be zero-copy views, which need the file for as long as they are referenced."""
 _ENDINGS: Final = {kind.value: kind for kind in FileKind} | {"ndjson": FileKind.JSON_LINES, "feather": FileKind.ARROW}
 _ONE_ONLY: Final = {
     FileKind.PARQUET: "for Parquet import, accepts only one file",
@@ -63,7 +63,7 @@ _ONE_ONLY: Final = {
 
 
 class CsvFormat(NamedTuple):
-    """How a CSV file is written: what separates values, and what stands for none."""
+    """A CSV dialect: the delimiter and the text that represents null."""
 
     separator: str = ","
     null: str = ""
@@ -73,14 +73,14 @@ PLAIN: Final = CsvFormat()
 
 
 class FilePiece(NamedTuple):
-    """Some rows, as a request would hold them."""
+    """A chunk of rows, in the form of a request's columns."""
 
     fields: tuple[IncomingField, ...]
     row_count: int
 
 
 def kind_of(names: Sequence[str]) -> FileKind:
-    """What a group of files is. ImportFailedError, in Milvus's words, for what is none."""
+    """Return the format of a file group. Raises ImportFailedError, in Milvus's wording, if it is invalid."""
     kinds = {_ENDINGS.get(name.rpartition(".")[2].lower()) for name in names}
     kind = kinds.pop() if len(kinds) == 1 else None
     if kind is None:
@@ -93,8 +93,10 @@ def kind_of(names: Sequence[str]) -> FileKind:
 def pieces_of(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat = PLAIN, threads: int = 1
 ) -> Iterator[FilePiece]:
-    """The rows of a group of files, in their order, read by several threads where the format lets them.
-    ImportFailedError names the file and the row."""
+    """Yield the rows of a file group in order, reading with several threads if the format allows.
+
+    Raises ImportFailedError, naming the file and row, if the data is invalid.
+    """
     names = ", ".join(files)
     count = 0
     try:
@@ -103,12 +105,12 @@ def pieces_of(
             count += piece.row_count
     except ElanusError as error:
         raise ImportFailedError(f"{names}, after {count} rows: {error.message}") from error
-    except Exception as error:  # Libraries meet bytes here that anybody may have written.
+    except Exception as error:  # Libraries may raise anything on untrusted input.
         raise ImportFailedError(f"{names}, after {count} rows: {error or type(error).__name__}") from error
 
 
 def row_count_max(files: Mapping[str, memoryview]) -> int:
-    """At least as many rows as a group of files holds, learned without reading them."""
+    """Return an upper bound on the row count of a file group, without reading the rows."""
     kind = kind_of(list(files))
     name, data = next(iter(files.items()))
     try:
@@ -118,20 +120,20 @@ def row_count_max(files: Mapping[str, memoryview]) -> int:
             return sum(batch.num_rows for batch in _arrow_batches(data, columns=[0]))
         if kind is FileKind.NUMPY:
             return len(_array(data))
-    except Exception as error:  # As above.
+    except Exception as error:  # Libraries may raise anything on untrusted input.
         raise ImportFailedError(f"{name}: {error or type(error).__name__}") from error
     return len(data) // _ROW_BYTES_MIN + 1
 
 
-# --- tables ---------------------------------------------------------------------------------------------------------
+# --- columnar formats -----------------------------------------------------------------------------------------------
 def _rows_at_once(schema: CollectionSchema) -> int:
-    """Rows whose values take about as much as a piece may."""
+    """Return the rows per chunk, estimated from the schema."""
     row_bytes = sum(4 * field.dimension if field.data_type.is_vector else _SCALAR_BYTES for field in schema.fields)
     return max(1, min(TABLE_PIECE_ROWS_MAX, TABLE_PIECE_BYTES // max(1, row_bytes)))
 
 
 def _rows_within(byte_count: int, row_count: int) -> int:
-    """The same by what the file says of its size: texts may be long."""
+    """Return the rows per chunk, estimated from the file's reported size, since strings may be long."""
     return max(1, TABLE_PIECE_BYTES * row_count // max(1, byte_count))
 
 
@@ -154,7 +156,7 @@ def _parquet_pieces(
 def _arrow_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FilePiece]:
-    """Columns that are not packed are used where they lie in the file."""
+    """Read an Arrow file. Uncompressed columns are not copied."""
     (data,) = files.values()
     for table in _arrow_batches(data):
         rows = min(_rows_at_once(schema), _rows_within(table.nbytes, table.num_rows))
@@ -162,8 +164,7 @@ def _arrow_pieces(
 
 
 def _arrow_batches(data: memoryview, columns: list[int] | None = None) -> Iterator[pa.RecordBatch]:
-    """Of a file, or of a stream that was written to one. Its numbers say where in the file values lie, and anybody may
-    have written them: they are checked first."""
+    """Yield the batches of an Arrow IPC file or stream, validating their untrusted offsets first."""
     source = pa.BufferReader(pa.py_buffer(data))
     options = pa.ipc.IpcReadOptions(included_fields=columns, use_threads=False)
     batches: Iterable[pa.RecordBatch]
@@ -193,13 +194,13 @@ def _numpy_pieces(
 
 
 def _array(data: memoryview) -> np.ndarray:
-    """A view of what `numpy.save` has written; objects, which could be anything, are refused."""
+    """Return a view of a `numpy.save` file. Object arrays are rejected, since they could contain anything."""
     head = BytesIO(bytes(data[:_HEADER_BYTES_MAX]))
     version = np.lib.format.read_magic(head)
     read = np.lib.format.read_array_header_1_0 if version == (1, 0) else np.lib.format.read_array_header_2_0
     shape, is_fortran, dtype = read(head)
     if dtype.hasobject or not shape:
-        raise ValueError("an array of numbers or texts is wanted, not of Python objects")
+        raise ValueError("the array must contain numbers or strings, not Python objects")
     flat = np.frombuffer(data, dtype, count=int(np.prod(shape)), offset=head.tell())
     return flat.reshape(shape, order="F" if is_fortran else "C")
 
@@ -208,12 +209,12 @@ def _arrow(array: np.ndarray) -> pa.Array:
     if array.ndim == 1:
         return pa.array(array)
     if array.ndim > 2:
-        raise ValueError(f"an array has one dimension, or two for vectors, not {array.ndim}")
+        raise ValueError(f"an array must have one dimension, or two for vectors, not {array.ndim}")
     flat = pa.array(np.ascontiguousarray(array).reshape(-1))
     return pa.FixedSizeListArray.from_arrays(flat, array.shape[1])
 
 
-# --- texts ----------------------------------------------------------------------------------------------------------
+# --- text formats ---------------------------------------------------------------------------------------------------
 def _json_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FilePiece]:
@@ -225,7 +226,7 @@ def _json_pieces(
 def _csv_pieces(
     schema: CollectionSchema, files: Mapping[str, memoryview], form: CsvFormat, threads: int
 ) -> Iterator[FilePiece]:
-    """Every value is read as text first; what it means follows the field."""
+    """Read every CSV value as a string, then convert it by its field's type."""
     (data,) = files.values()
     head = bytes(data[:_HEADER_BYTES_MAX]).decode("utf-8-sig", errors="ignore")
     names = next(islice(csv.reader(StringIO(head), delimiter=form.separator), 1), [])

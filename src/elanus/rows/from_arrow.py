@@ -1,7 +1,7 @@
-"""Tables of Arrow, as Parquet files and NumPy arrays give them, into columns as a request holds them.
+"""Converts Arrow tables, as read from Parquet files and NumPy arrays, to request columns.
 
-What a column may be follows its field: numbers of any width that hold the value exactly, lists of any kind for arrays
-and vectors, and for everything else the text that JSON would have.
+The accepted column types depend on the field: numbers of any width that represent the value exactly, any kind of list
+for arrays and vectors, and otherwise the text that JSON would use.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ from elanus.rows.defaults import filler
 from elanus.rows.from_json import SPARSE_ENTRY, WrittenValueError, dynamic_field, incoming, refuse_names, undeclared
 
 SPARSE_TYPE: Final = pa.struct([("indices", pa.large_list(pa.uint32())), ("values", pa.large_list(pa.float32()))])
-"""A column of sparse vectors as other libraries can read it."""
+"""The Arrow type for exchanging sparse vectors with other libraries."""
 _PANDAS_INDEX: Final = re.compile(r"__index_level_\d+__")
 _HALF_FLOATS: Final = (DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR)
 _NAIVE_TIME: Final = "%Y-%m-%dT%H:%M:%S"
 
 
 def table_columns(schema: CollectionSchema, table: pa.RecordBatch) -> tuple[IncomingField, ...]:
-    """The table's columns, by name. Those that no field has go to the dynamic field. WrittenValueError."""
+    """Convert a table's columns by name; undeclared ones go to the dynamic field.
+
+    Raises WrittenValueError if a column does not fit the schema.
+    """
     fields = {field.name: field for field in schema.fields if not field.is_dynamic}
     structs = {struct.name for struct in schema.structs}
     columns: list[IncomingField] = []
@@ -57,7 +60,7 @@ def _dynamic(others: dict[str, pa.Array], row_count: int) -> IncomingField:
 
 
 def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
-    """One column of the field's type. WrittenValueError."""
+    """Convert one column to the field's type. Raises WrittenValueError if it does not fit."""
     if pa.types.is_dictionary(array.type):
         array = array.dictionary_decode()
     try:
@@ -78,7 +81,7 @@ def table_column(field: FieldSchema, array: pa.Array) -> IncomingField:
 
 
 def _column(field: FieldSchema, array: pa.Array) -> Column | None:
-    """None where the values have to be looked at one by one."""
+    """Convert a column with vectorized operations; return None if it needs per-value conversion."""
     kind, given = field.data_type, array.type
     if pa.types.is_null(given):
         return Column(filler(field, len(array)), np.zeros(len(array), np.bool_))
@@ -118,7 +121,7 @@ def _is_list(given: pa.DataType) -> bool:
 
 
 def _times(array: pa.Array) -> Column | None:
-    """Microseconds, or text where no time zone is known: the collection's is meant."""
+    """Convert to microseconds, or to text if there is no time zone, so that the collection's zone applies."""
     given = array.type
     if pa.types.is_integer(given):
         return from_arrow(array.cast(pa.int64()))
@@ -133,7 +136,7 @@ def _times(array: pa.Array) -> Column | None:
 
 
 def _documents(array: pa.Array) -> Column:
-    """Texts are JSON already; everything else becomes it."""
+    """Convert to JSON documents. Strings are taken as JSON text; other values are encoded."""
     if _is_text(array.type):
         return from_arrow(array.cast(pa.large_string()).cast(pa.large_binary()))
     documents = [None if value is None else msgspec.json.encode(value) for value in array.to_pylist()]
@@ -141,7 +144,7 @@ def _documents(array: pa.Array) -> Column:
 
 
 def _part(field: FieldSchema, array: pa.Array) -> IncomingField:
-    """One part of an array of structs, which lies in the file as a list of structs."""
+    """Extract one sub-field from a list-of-structs column."""
     name = field.part_name
     if not _is_list(array.type) or not pa.types.is_struct(array.type.value_type):
         if not _is_text(array.type):
@@ -165,7 +168,7 @@ def _element_type(field: FieldSchema) -> pa.DataType:
 
 
 def _vectors(field: FieldSchema, array: pa.Array) -> Column | None:
-    """Dense vectors, from lists of numbers or from the bytes that are stored."""
+    """Convert dense vectors from lists of numbers or from their stored bytes."""
     kind = field.data_type
     valid = None if array.null_count == 0 else np.asarray(array.is_valid())
     present = array.drop_null()
@@ -197,14 +200,14 @@ def _vectors(field: FieldSchema, array: pa.Array) -> Column | None:
 
 
 def _sparse_vectors(field: FieldSchema, array: pa.Array) -> Column | None:
-    """Sparse vectors out of two lists for each row, as in `SPARSE_TYPE`; None where the struct is another."""
+    """Convert sparse vectors laid out as `SPARSE_TYPE`; return None for any other struct."""
     if {part.name for part in array.type} != {part.name for part in SPARSE_TYPE}:
         return None
     parts = dict(zip((part.name for part in array.type), array.flatten(), strict=True))
     indices, weights = parts["indices"], parts["values"]
     lengths = np.asarray(pc.fill_null(pc.list_value_length(indices), 0), np.int64)
     if (lengths != np.asarray(pc.fill_null(pc.list_value_length(weights), 0))).any():
-        raise WrittenValueError(f"field {field.name}: a sparse vector has as many indices as values")
+        raise WrittenValueError(f"field {field.name}: a sparse vector must have as many indices as values")
     entries = np.empty(int(lengths.sum()), SPARSE_ENTRY)
     entries["index"] = indices.flatten().cast(pa.uint32())
     entries["value"] = weights.flatten().cast(pa.float32(), safe=False)
@@ -225,5 +228,5 @@ def _stored_numbers(kind: DataType, numbers: Any) -> Any:
     bounds = np.iinfo(dtype)
     whole = numbers.astype(np.int64)
     if (whole != numbers).any() or whole.min(initial=0) < bounds.min or whole.max(initial=0) > bounds.max:
-        raise WrittenValueError(f"a number of a {kind.label} is whole, and in [{bounds.min}, {bounds.max}]")
+        raise WrittenValueError(f"the values of a {kind.label} must be integers in [{bounds.min}, {bounds.max}]")
     return whole.astype(dtype)

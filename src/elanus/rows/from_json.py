@@ -1,8 +1,7 @@
-"""Values as JSON has them, into columns.
+"""Converts decoded JSON values to request columns.
 
-A value may be written in every way that means the same to Milvus: numbers as texts, JSON as an object or as its text,
-vectors of bytes as lists or in base64. Whole columns are converted at once; only when one cannot be is the row looked
-for that is at fault.
+Every spelling that Milvus accepts is supported: numbers as strings, JSON as an object or as text, byte vectors as lists
+or base64. Whole columns are converted at once; the offending row is searched for only after a failure.
 """
 
 from __future__ import annotations
@@ -25,19 +24,22 @@ from elanus.model.types import DataType
 SPARSE_ENTRY: Final = np.dtype([("index", "<u4"), ("value", "<f4")])
 _MISSING: Final = object()
 _BECOMES_INFINITE: Final = np.errstate(over="ignore")
-"""What is too large for a float, which the checks of values refuse as infinite."""
+"""Lets float overflow become infinity, which value validation rejects."""
 _TRUTHS: Final = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
 
 
 class WrittenValueError(ElanusError):
-    """A value, or a name, that does not fit the collection."""
+    """A value or field name does not fit the collection's schema."""
 
 
 def columns_of(
     schema: CollectionSchema, rows: Sequence[Mapping[str, Any]], *, partial: bool = False, takes_meta: bool = False
 ) -> tuple[IncomingField, ...]:
-    """The columns that the rows hold. `partial`: fields that no row names are left out, of a partial upsert.
-    `takes_meta`: undeclared keys may also stand in an object `$meta`, as files have them. WrittenValueError."""
+    """Convert rows to columns. Raises WrittenValueError if they do not fit the schema.
+
+    With `partial`, for a partial upsert, fields that no row has are omitted. With `takes_meta`, undeclared keys may
+    also be nested in a `$meta` object, as in import files.
+    """
     rows = _with_parts(schema, rows)
     fields = [field for field in schema.fields if not field.is_dynamic]
     unknown = set().union(*rows) - {field.name for field in fields}
@@ -55,20 +57,20 @@ def columns_of(
 
 
 def refuse_names(unknown: Iterable[str]) -> None:
-    """Without a dynamic field there is no place for them."""
+    """Reject undeclared keys, for a collection without a dynamic field."""
     names = ", ".join(sorted(unknown))
     if names:
         raise WrittenValueError(f"has pass more field without dynamic schema, please check it: {names}")
 
 
 def undeclared(rows: Sequence[Mapping[str, Any]], unknown: Set[str], *, takes_meta: bool) -> IncomingField:
-    """The dynamic field of rows that have these keys and no field for them."""
+    """Build the dynamic field from the `unknown` keys of each row."""
     encoded = pa.array([_undeclared(row, unknown, takes_meta) for row in rows], pa.large_binary())
     return dynamic_field(Column(encoded))
 
 
 def dynamic_field(column: Column) -> IncomingField:
-    """Objects of undeclared keys, as a request holds them."""
+    """Wrap a column of JSON objects as a request's dynamic field."""
     return IncomingField(name=DYNAMIC_FIELD_NAME, data_type=DataType.JSON, column=column, is_dynamic=True)
 
 
@@ -77,13 +79,13 @@ def _undeclared(row: Mapping[str, Any], unknown: Set[str], takes_meta: bool) -> 
     if takes_meta and DYNAMIC_FIELD_NAME in found:
         more = _decoded(found.pop(DYNAMIC_FIELD_NAME))
         if not isinstance(more, dict | None):
-            raise WrittenValueError(f"{DYNAMIC_FIELD_NAME} is an object of undeclared keys")
+            raise WrittenValueError(f"{DYNAMIC_FIELD_NAME} must be a JSON object of undeclared keys")
         found = {**(more or {}), **found}
     return msgspec.json.encode(found)
 
 
 def _with_parts(schema: CollectionSchema, rows: Sequence[Mapping[str, Any]]) -> Sequence[Mapping[str, Any]]:
-    """Rows in which each part of an array of structs has its own list, named as its field."""
+    """Split each row's struct arrays into one list per sub-field, keyed by the sub-field's full name."""
     for struct in schema.structs:
         parts = schema.fields_of(struct.name)
         rows = [_parted(row, struct.name, parts) for row in rows]
@@ -111,7 +113,7 @@ def _is_sent(field: FieldSchema, values: list[Any], *, partial: bool) -> bool:
     if not count:
         return True
     if count == len(values):
-        return False  # the proxy says what it means that a field is not there
+        return False  # the proxy decides how to treat an omitted field
     if partial:
         raise WrittenValueError(f"some rows of a partial update name the field {field.name}, and some don't")
     if field.nullable or field.default is not None:
@@ -121,7 +123,7 @@ def _is_sent(field: FieldSchema, values: list[Any], *, partial: bool) -> bool:
 
 
 def incoming(field: FieldSchema, values: list[Any]) -> IncomingField:
-    """Values of one field as a request holds them; None where a row has none. WrittenValueError."""
+    """Convert one field's values, where None is null. Raises WrittenValueError if one does not fit."""
     absent = np.fromiter((value is None or value is _MISSING for value in values), np.bool_, len(values))
     given = [value for value, missing in zip(values, absent, strict=True) if not missing]
     try:
@@ -142,7 +144,7 @@ def incoming(field: FieldSchema, values: list[Any]) -> IncomingField:
 
 
 def _with_filler(field: FieldSchema, column: Column) -> Column:
-    """One value more, which stands where rows have none."""
+    """Append one placeholder value, to be used for null rows."""
     values = column.values
     if isinstance(values, np.ndarray):
         width = (1, values.shape[1] or field.width) if values.ndim == 2 else (1,)
@@ -152,7 +154,7 @@ def _with_filler(field: FieldSchema, column: Column) -> Column:
 
 
 def _fault(field: FieldSchema, values: list[Any], error: Exception) -> str:
-    """Which value it was that is none of the field's type."""
+    """Return an error message that names the first value that is not of the field's type."""
     for place, value in enumerate(values):
         try:
             _column(field, [value])
@@ -163,12 +165,12 @@ def _fault(field: FieldSchema, values: list[Any], error: Exception) -> str:
 
 
 def _column(field: FieldSchema, values: list[Any]) -> Column:
-    """Values of one field, none of them missing."""
+    """Convert one field's non-null values."""
     kind = field.data_type
     if kind is DataType.ARRAY:
         lists = [_decoded(value) for value in values]
         if not all(isinstance(one, list) for one in lists):
-            raise TypeError("an array is a list")
+            raise TypeError("an array must be a list")
         elements = _elements(field, [element for one in lists for element in one])
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum([len(one) for one in lists], dtype=np.int64)))
         return Column(
@@ -182,7 +184,7 @@ def _column(field: FieldSchema, values: list[Any]) -> Column:
 
 
 def _elements(field: FieldSchema, values: list[Any]) -> pa.Array:
-    """Elements of arrays, None where one is null."""
+    """Convert array elements, where None is null."""
     present = [value for value in values if value is not None]
     if len(present) < len(values) and not field.element_nullable:
         raise TypeError("an element is null")
@@ -208,7 +210,7 @@ def _scalars(kind: DataType, values: list[Any]) -> Any:
             raise OverflowError(f"out of range: [{bounds.min}, {bounds.max}]")
         return np.array(whole, NUMPY_DTYPES[kind])
     if any(isinstance(value, bool) for value in values):
-        raise TypeError("a truth is no number")
+        raise TypeError("a boolean is not a number")
     return np.array([float(value) for value in values], NUMPY_DTYPES[kind])
 
 
@@ -221,17 +223,17 @@ def _truth(value: Any) -> bool:
 
 def _shown(value: Any) -> str:
     if isinstance(value, dict | list):
-        raise TypeError("a text is wanted")
+        raise TypeError("expected a string")
     return msgspec.json.encode(value).decode()
 
 
 def _decoded(value: Any) -> Any:
-    """What a text of JSON says; anything else as it is."""
+    """Decode a string as JSON; return any other value unchanged."""
     return msgspec.json.decode(value) if isinstance(value, str) else value
 
 
 def _document(value: Any) -> bytes:
-    """JSON, given as itself or as its text; a text that is no JSON is a text."""
+    """Encode a JSON value given as itself or as text. A string that is not valid JSON becomes a JSON string."""
     if isinstance(value, str):
         try:
             msgspec.json.decode(value)
@@ -243,7 +245,7 @@ def _document(value: Any) -> bytes:
 
 # --- vectors --------------------------------------------------------------------------------------------------------
 def vectors(kind: DataType, values: list[Any]) -> Column:
-    """Vectors of one type, as rows or queries hold them."""
+    """Convert row or query vectors of one type."""
     if kind is DataType.SPARSE_FLOAT_VECTOR:
         return Column(pa.array([_sparse(_decoded(value)) for value in values], pa.large_binary()))
     dtype = np.dtype(NUMPY_DTYPES[kind])
@@ -277,7 +279,7 @@ def _is_base64(value: Any) -> bool:
 
 
 def _raw(kind: DataType, value: Any) -> np.ndarray:
-    """One vector, in base64 or as a list."""
+    """Convert one vector given as base64 or as a list."""
     if _is_base64(value):
         return np.frombuffer(b64decode(value, validate=True), NUMPY_DTYPES[kind])
     return _numbers(kind, [_decoded(value)]).reshape(-1)
@@ -285,7 +287,7 @@ def _raw(kind: DataType, value: Any) -> np.ndarray:
 
 @_BECOMES_INFINITE
 def _numbers(kind: DataType, lists: list[Any]) -> np.ndarray:
-    """Vectors given as lists of numbers."""
+    """Convert vectors given as lists of numbers."""
     dtype = np.dtype(NUMPY_DTYPES[kind])
     if kind in (DataType.INT8_VECTOR, DataType.BINARY_VECTOR):
         numbers = np.array(lists, np.int64)
@@ -296,18 +298,18 @@ def _numbers(kind: DataType, lists: list[Any]) -> np.ndarray:
     else:
         converted = as_stored(np.array(lists, np.float32), kind)
     if converted.ndim != 2:
-        raise ValueError("a vector is a list of numbers")
+        raise ValueError("a vector must be a list of numbers")
     return converted
 
 
 def _sparse(value: Any) -> bytes:
-    """{"7": 0.5} or {"indices": [7], "values": [0.5]}, by ascending index."""
+    """Encode {"7": 0.5} or {"indices": [7], "values": [0.5]} as entries in ascending index order."""
     if not isinstance(value, dict):
-        raise TypeError("a sparse vector is an object")
+        raise TypeError("a sparse vector must be an object")
     if set(value) == {"indices", "values"}:
         pairs = list(zip(value["indices"], value["values"], strict=True))
     else:
         pairs = [(int(index), weight) for index, weight in value.items()]
     if any(type(index) is not int or not 0 <= index < 2**32 for index, _ in pairs):
-        raise ValueError("an index of a sparse vector is a whole number below 2^32")
+        raise ValueError("a sparse vector index must be a non-negative integer below 2^32")
     return np.array(sorted(pairs), SPARSE_ENTRY).tobytes()

@@ -1,7 +1,7 @@
-"""Places in JSON documents, and other values put there.
+"""Parses JSON paths and replaces the values at them.
 
-A path is what follows the field's name in a filter, spelled strictly: `["profile"][1]["age"]`. What is not on the way
-stays as it was written, down to the digits of its numbers; of equal keys the last one counts, and stays.
+A path is what follows the field name in a filter, in strict syntax: `["profile"][1]["age"]`. Everything off the path is
+preserved as written, down to the digits of its numbers. Of duplicate keys, only the last is kept.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from elanus.model.schema import FieldSchema
 from elanus.rows.validate_column import checked_values
 
 Steps: TypeAlias = tuple[str | int, ...]
-"""Keys of objects and places in lists."""
+"""A path as object keys and array indexes."""
 STEPS_MAX: Final = 64
 INDEX: Final = r"0|[1-9][0-9]{0,8}"
 _STEP: Final = re.compile(rf'\[(?:({INDEX})|("(?:[^"\\]|\\.)*"))\]')
@@ -28,7 +28,7 @@ _ENCODER: Final = msgspec.json.Encoder()
 
 
 def json_steps(path: str) -> Steps:
-    """The steps of a path. BadParameterError."""
+    """Parse a path into its steps. Raises BadParameterError if it is malformed."""
     steps: list[str | int] = []
     end = 0
     while (found := _STEP.match(path, end)) and len(steps) < STEPS_MAX:
@@ -39,20 +39,20 @@ def json_steps(path: str) -> Steps:
             break
     if not steps or end < len(path):
         raise BadParameterError(
-            f"path {path!r} is none in a JSON field", expected=f'["key"] and [0], up to {STEPS_MAX} of them'
+            f"path {path!r} is not a valid JSON path", expected=f'["key"] and [0], up to {STEPS_MAX} of them'
         )
     return tuple(steps)
 
 
 def with_values(field: FieldSchema, steps: Steps, keys: Column, current: Column, payload: Column) -> Column:
-    """The documents with the value in the same row of `payload` at this place."""
+    """Replace the value at `steps` in each document with that row's `payload`."""
     rows = zip(*(column.values.tolist() for column in (keys, current, payload)), strict=True)
     changed = [_Change(field.name, steps, key, value).of(document, 0) for key, document, value in rows]
     return checked_values(field, Column(pa.array(changed, pa.large_binary())))
 
 
 class _Change:
-    """Of one document, which belongs to the row with this key."""
+    """A replacement in the document of one row; `key` is its primary key, for errors."""
 
     def __init__(self, field: str, steps: Steps, key: Any, value: bytes) -> None:
         self._field = field
@@ -61,7 +61,7 @@ class _Change:
         self._value = value
 
     def of(self, document: Any, depth: int) -> bytes:
-        """What stands `depth` steps down the path, changed."""
+        """Return `document`, the value `depth` steps down the path, with the replacement applied."""
         if depth == len(self._steps):
             return self._value
         step, is_last = self._steps[depth], depth + 1 == len(self._steps)

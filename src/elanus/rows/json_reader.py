@@ -1,8 +1,8 @@
-"""Objects out of JSON files of any size, some at a time.
+"""Reads objects in chunks from JSON files of any size.
 
-A file is a list of objects, an object whose `rows` is such a list, or objects one after another, as JSON lines are. A
-piece of it is looked at as an array of bytes: outside texts, brackets tell how deep each byte lies, and an object goes
-from where they first open to where all are closed. Only then each object is decoded.
+A file is an array of objects, an object whose `rows` is such an array, or a sequence of objects as in JSON Lines. Each
+chunk is first scanned as a byte array: brackets outside strings give each byte's nesting depth, and an object runs from
+where the depth leaves zero to where it returns. Only then is each object decoded.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from elanus.rows.from_json import WrittenValueError
 
 PIECE_BYTES: Final = 4 * MIB
 OBJECT_BYTES_MAX: Final = 64 * MIB
-"""Of one row."""
+"""The maximum size of one row."""
 _HEAD_BYTES: Final = 4096
 _LIST: Final = re.compile(rb'(?:\xef\xbb\xbf)?\s*(\{\s*"rows"\s*:\s*)?\[')
 _OPENING: Final = ord("{")
@@ -34,7 +34,7 @@ _OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
 
 
 class Spans(NamedTuple):
-    """Where objects begin and end in a piece. `closed`: where the list around them ends, -1 where it goes on."""
+    """The object boundaries in a chunk. `closed` is where the enclosing array ends, or -1 if it continues."""
 
     starts: npt.NDArray[np.int64]
     ends: npt.NDArray[np.int64]
@@ -48,8 +48,10 @@ def json_objects_of(
     piece_bytes: int = PIECE_BYTES,
     decode: Callable[[memoryview], dict[str, Any]] = _OBJECT.decode,
 ) -> Iterator[list[dict[str, Any]]]:
-    """The objects of a file in their order, a piece at a time. `are_lines`: an object with `rows` is a row as any.
-    `decode` raises ValueError for what is none. WrittenValueError."""
+    """Yield a file's objects in order, one chunk at a time. Raises WrittenValueError if it is malformed.
+
+    With `are_lines`, an object with a `rows` key is an ordinary row. `decode` must raise ValueError on invalid input.
+    """
     head = None if are_lines else _LIST.match(bytes(data[:_HEAD_BYTES]))
     at = head.end() if head else 3 * (bytes(data[:3]) == b"\xef\xbb\xbf")
     size, count = piece_bytes, 0
@@ -73,24 +75,24 @@ def json_objects_of(
         else:
             size *= 2
     if head is not None or bytes(data[at : at + _HEAD_BYTES]).strip():
-        raise WrittenValueError(f"the file ends within row {count}, or before its list does")
+        raise WrittenValueError(f"the file ends inside row {count}, or before its array is closed")
 
 
 def _check_end(rest: bytes, head: re.Match[bytes] | None, count: int) -> None:
     expected = b"" if head is None else b"]}" if head[1] else b"]"
     if head is None or b"".join(rest.split()) != expected:
-        raise WrittenValueError(f"after row {count - 1} there is {rest[:40].decode(errors='replace')!r}")
+        raise WrittenValueError(f"unexpected content after row {count - 1}: {rest[:40].decode(errors='replace')!r}")
 
 
 def _decoded(text: memoryview, row: int, decode: Callable[[memoryview], dict[str, Any]]) -> dict[str, Any]:
     try:
         return decode(text)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors, too
-        raise WrittenValueError(f"row {row} is no JSON object: {error}") from error
+        raise WrittenValueError(f"row {row} is not a JSON object: {error}") from error
 
 
 def object_spans(piece: npt.NDArray[np.uint8], first: int = 0) -> Spans:
-    """The whole objects in a piece that begins between two. `first`: the number of its first object, for errors."""
+    """Find the complete objects in a chunk that starts between two objects. `first` numbers them in errors."""
     steps = _STEPS[piece]
     steps[in_strings(piece)] = 0
     depth = np.cumsum(steps, dtype=np.int32)
@@ -108,6 +110,6 @@ def object_spans(piece: npt.NDArray[np.uint8], first: int = 0) -> Spans:
         at = int(stray[0]) if len(stray) else int(starts[piece[starts] != _OPENING][0])
         shown = piece[at : at + 40].tobytes().decode(errors="replace")
         raise WrittenValueError(
-            f"row {first + int(np.searchsorted(ends, at, side='right'))} is no JSON object: {shown!r}"
+            f"row {first + int(np.searchsorted(ends, at, side='right'))} is not a JSON object: {shown!r}"
         )
     return Spans(starts, ends, closed)

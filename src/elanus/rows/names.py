@@ -1,4 +1,4 @@
-"""Names of fields, and the rule that they share with all other names, with Milvus's texts."""
+"""Validates field names, and the naming rule shared by all other names, with Milvus's messages."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ KEYWORDS: Final = frozenset(
 
 
 def name_fault(kind: str, name: str) -> str:
-    """What is wrong with a name of the ordinary form; empty when nothing is."""
+    """Return why a name violates the common naming rule, or an empty string if it is valid."""
     if len(name) > NAME_LENGTH_MAX:
         return f"the length of a {kind} name must be less than {NAME_LENGTH_MAX} characters"
     if not FIRST_CHARACTER.match(name):
@@ -48,12 +48,12 @@ def name_fault(kind: str, name: str) -> str:
 
 
 def _sentence(fault: str) -> str:
-    """A fault in the form that fields are told it in."""
+    """Format a violation as the sentence used in field name errors."""
     return fault and f"{fault[0].upper()}{fault[1:]}.".replace("letters and", "letters, and")
 
 
 def check_field_name(name: str) -> None:
-    """As collection names, and not a word of the filter language."""
+    """Require a valid name that is neither a filter keyword nor a system field name."""
     fault = _sentence(name_fault("field", name)) if name else "Field name should not be empty."
     if not fault and name in KEYWORDS | SYSTEM_FIELD_NAMES:
         fault = f"{name} is keyword in milvus."

@@ -1,5 +1,4 @@
-"""Parquet files, whose groups of rows several threads read side by side: to decode them is most of what an import
-computes."""
+"""Reads Parquet row groups on several threads, since decoding is most of an import's CPU time."""
 
 from __future__ import annotations
 
@@ -14,23 +13,28 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.thread_pools import outcomes_in_threads
 
 READERS_MAX: Final = 4
-"""Threads that read one file."""
+"""The maximum number of threads that read one file."""
 GROUP_STEPS_MAX: Final = 4
-"""A group is read as a whole, while others are, if it has at most so many times the rows that are wanted at once. In
-files with larger ones rows come one after another."""
+"""Row groups of up to this many times the batch size are read whole and concurrently.
+
+A file with larger groups is read sequentially.
+"""
 STEP_BYTES: Final = 2 * MIB
-"""Decoded at once. Buffers of that size are used again; larger ones the system gives anew each time, which takes longer
-than to decode what they hold."""
+"""Bytes decoded at a time.
+
+The allocator reuses buffers of this size. Larger ones come fresh from the OS each time, which takes longer than
+decoding them.
+"""
 
 
 def open_parquet(file: str | memoryview, metadata: pq.FileMetaData | None = None) -> pq.ParquetFile:
-    """A file by its path or its bytes; `metadata`: what it says of itself, where that was read before."""
+    """Open a file from a path or from bytes, reusing `metadata` if it was already read."""
     source = file if isinstance(file, str) else pa.BufferReader(pa.py_buffer(file))
     return pq.ParquetFile(source, metadata=metadata)
 
 
 def parquet_batches(file: str | memoryview, rows: int, threads: int) -> Iterator[pa.RecordBatch]:
-    """All rows in their order, at most `rows` at once."""
+    """Yield all rows in order, in batches of at most `rows`."""
     with open_parquet(file) as whole:
         metadata = whole.metadata
         every = range(metadata.num_row_groups)
@@ -40,7 +44,7 @@ def parquet_batches(file: str | memoryview, rows: int, threads: int) -> Iterator
             return
 
     def read(span: range) -> list[pa.RecordBatch]:
-        with open_parquet(file, metadata) as own:  # nobody says that threads may share one
+        with open_parquet(file, metadata) as own:  # ParquetFile is not documented as thread-safe
             return list(_in_steps(own, rows, span))
 
     spans = _spans(row_counts, rows)
@@ -52,7 +56,7 @@ def parquet_batches(file: str | memoryview, rows: int, threads: int) -> Iterator
 
 
 def _in_steps(file: pq.ParquetFile, rows: int, span: range) -> Iterator[pa.RecordBatch]:
-    """The rows of these groups, decoded in small steps and put together."""
+    """Decode these row groups in small steps and yield them as batches of up to `rows`."""
     groups = [file.metadata.row_group(number) for number in span]
     byte_count, row_count = (sum(getattr(one, name) for one in groups) for name in ("total_byte_size", "num_rows"))
     step = max(1, min(rows, STEP_BYTES * row_count // max(1, byte_count)))
@@ -67,7 +71,7 @@ def _in_steps(file: pq.ParquetFile, rows: int, span: range) -> Iterator[pa.Recor
 
 
 def _spans(row_counts: Sequence[int], rows: int) -> list[range]:
-    """Groups that follow one another, put together while they have no more than so many rows."""
+    """Combine consecutive row groups into spans of at most `rows` rows."""
     spans: list[range] = []
     held = 0
     for number, count in enumerate(row_counts):

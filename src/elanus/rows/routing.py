@@ -1,4 +1,4 @@
-"""Which shard and which partition a row belongs to: Milvus's hash of the primary key, and of the partition key."""
+"""Routes rows to shards and partitions by Milvus's hash of the primary key and of the partition key."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ Shards = npt.NDArray[np.int64]
 
 
 def shards_of(keys: Column, shard_count: int) -> Shards:
-    """The shard number of each key, shape (n,) int64."""
+    """Return the shard number of each key, as int64 of shape (n,)."""
     if shard_count == 1:
         return np.zeros(len(keys), np.int64)
     return (hash_keys(keys.values) % np.uint32(shard_count)).astype(np.int64)
 
 
 def rows_by_shard(shards: Shards, shard_count: int) -> list[tuple[int, Rows]]:
-    """(shard, its row numbers ascending) for every shard that has rows."""
+    """Return (shard, ascending row numbers) for every shard that has rows."""
     order = np.argsort(shards, kind="stable")
     ends = np.cumsum(np.bincount(shards, minlength=shard_count)).tolist()
     return [
@@ -32,14 +32,14 @@ def rows_by_shard(shards: Shards, shard_count: int) -> list[tuple[int, Rows]]:
 
 
 def hashed_partitions(keys: Column, partition_ids: Sequence[int]) -> Shards:
-    """The partition of each row from its partition key; `partition_ids` in the order of their numbers."""
+    """Return each row's partition id from its partition key. `partition_ids` is ordered by partition number."""
     numbers = hash_keys(keys.values) % np.uint32(len(partition_ids))
     chosen: Shards = np.asarray(partition_ids, np.int64)[numbers]
     return chosen
 
 
 def numbered_partitions(partitions: Mapping[str, int]) -> tuple[int, ...]:
-    """Ids of the partitions `_default_0`, `_default_1`, … in the order of their numbers."""
+    """Return the ids of the partitions `_default_0`, `_default_1`, … in that order."""
     return tuple(partitions[name] for name in sorted(partitions, key=_number))
 
 

@@ -1,4 +1,4 @@
-"""What a collection demands of its rows: its schema, ready to be looked up by name, and the properties that matter."""
+"""The schema and collection properties that rows are validated against, indexed by field name."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ALLOW_INSERT_AUTO_ID_PROPERTY: Final = "allow_insert_auto_id"
 
 
 class RowRules:
-    """Made once for a schema and never changed. `timezone` is that of times which name no offset."""
+    """Immutable validation rules, built once per schema. `timezone` applies to timestamps without an offset."""
 
     __slots__ = ("allows_given_ids", "dynamic", "fields", "partition_key", "primary", "schema", "timezone")
 

@@ -1,7 +1,7 @@
-"""What a user's schema must satisfy, and the numbering it gets.
+"""Validates user schemas and assigns their field ids.
 
-User fields are numbered from 100 in the order sent, the dynamic field `$meta` (JSON, hidden from users) after them.
-Ids 0 (row id) and 1 (timestamp) belong to the system and appear in no schema.
+User fields are numbered from 100 in the order sent, followed by the dynamic field `$meta` (JSON, hidden from users).
+Ids 0 (row id) and 1 (timestamp) are reserved for the system and appear in no schema.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ SERVED_TYPES: Final = frozenset(
 UNCLUSTERED_TYPES: Final = frozenset(
     {DataType.TEXT, DataType.BINARY_VECTOR, DataType.SPARSE_FLOAT_VECTOR, DataType.ARRAY_OF_VECTOR}
 )
-"""No field of these is a clustering key."""
+"""Types that cannot be a clustering key."""
 INTEGER_RANGES: Final[Mapping[DataType, tuple[int, int]]] = {
     DataType.INT8: (-(1 << 7), (1 << 7) - 1),
     DataType.INT16: (-(1 << 15), (1 << 15) - 1),
@@ -69,7 +69,7 @@ INTEGER_RANGES: Final[Mapping[DataType, tuple[int, int]]] = {
 
 
 def check_schema(schema: CollectionSchema) -> None:
-    """Refuse a schema that no collection can have."""
+    """Validate the schema of a new collection."""
     _check_counts(schema)
     _check_field_names([field for field in schema.fields if not field.struct_name])
     check_structs(schema)
@@ -80,7 +80,7 @@ def check_schema(schema: CollectionSchema) -> None:
 
 
 def numbered(schema: CollectionSchema) -> CollectionSchema:
-    """The schema with ids of fields and functions, and the dynamic field where it is switched on."""
+    """Return the schema with field and function ids assigned, and the dynamic field added if enabled."""
     fields = tuple(
         msgspec.structs.replace(field, field_id=FIRST_USER_FIELD_ID + index)
         for index, field in enumerate(schema.fields)
@@ -106,7 +106,10 @@ def numbered(schema: CollectionSchema) -> CollectionSchema:
 
 
 def checked_added_field(schema: CollectionSchema, field: FieldSchema, zone: str) -> FieldSchema:
-    """A field that may join rows that do not have it, its default in the stored form; `zone` is the collection's."""
+    """Validate a field to be added to an existing collection, and return it with its default in stored form.
+
+    `zone` is the collection's time zone.
+    """
     check_field_name(field.name)
     if field.name in SYSTEM_FIELD_NAMES or field.is_dynamic:
         raise BadParameterError(f"not support to add system field, field name = {field.name}")
@@ -170,7 +173,7 @@ _SYSTEM_ORDER: Final = ("RowID", "Timestamp", "$meta", "$namespace_id")
 
 
 def _check_keys(schema: CollectionSchema) -> None:
-    """Primary, partition and clustering key, and automatic ids."""
+    """Validate the primary, partition and clustering keys, and auto ids."""
     primaries = _flagged(schema, lambda field: field.is_primary)
     if not primaries:
         raise RequestError("primary key is not specified")

@@ -1,4 +1,4 @@
-"""Arrays of structs: their parts are fields of their own, named `struct[sub]`, that belong together row by row."""
+"""Validates struct arrays, whose sub-fields are separate fields named `struct[sub]` that align row by row."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PART_TYPES: Final = (DataType.ARRAY, DataType.ARRAY_OF_VECTOR)
 
 
 def check_structs(schema: CollectionSchema) -> None:
-    """Names, and what parts may be: arrays of scalars or of float vectors, without a role."""
+    """Validate struct names and sub-fields, which must be arrays of scalars or float vectors and not keys."""
     names = [struct.name for struct in schema.structs]
     plain = {field.name for field in schema.fields if not field.struct_name}
     if len(set(names)) < len(names) or plain & set(names):
@@ -47,12 +47,14 @@ def _check_part(part: FieldSchema, struct: StructSchema) -> None:
     if part.nullable != struct.nullable:
         raise RequestError(f"nullable is not supported for fields in struct array now, fieldName = {name}")
     if part.is_primary or part.is_partition_key or part.is_clustering_key or part.auto_id or part.default is not None:
-        raise RequestError(f"field {name} in a struct array can have no role and no default")
+        raise RequestError(f"field {name} in a struct array cannot be a key, have an auto id or have a default")
 
 
 def counting_part(schema: CollectionSchema, part: FieldSchema) -> FieldSchema | None:
-    """Rows written before `part` came to their structs have as many nulls in it as elements in this other part, which
-    came with the structs and so is always there. None: `part` did, too, or belongs to none."""
+    """Return an original sub-field whose element counts give the nulls of `part` in rows that predate it.
+
+    Returns None if `part` was created with its struct or is not a sub-field.
+    """
     struct = next((one for one in schema.structs if one.name == part.struct_name), None)
     if struct is None or part.field_id < struct.field_id:
         return None
@@ -61,7 +63,7 @@ def counting_part(schema: CollectionSchema, part: FieldSchema) -> FieldSchema | 
 
 
 def check_lengths(fields: Mapping[str, FieldSchema], columns: Mapping[str, Column], structs: Sequence[str]) -> None:
-    """In each row all parts of a struct array have as many elements, or none of them is there."""
+    """Require all sub-fields of a struct array to have the same length in each row, or all to be null."""
     for struct in structs:
         lengths: np.ndarray | None = None
         for name, column in columns.items():

@@ -1,9 +1,9 @@
-"""Values that are stored in another form than the wire carries them in: times and shapes.
+"""Converts timestamps and geometries between their wire form and their stored form.
 
-A TIMESTAMPTZ is stored in microseconds since the epoch. It may be sent as such a number or as ISO text, which is read
-in the collection's time zone where it names no offset; it is shown as ISO text in the zone of the request, else of the
-collection, or as chosen parts of a date. A GEOMETRY is stored as WKB and sent and shown as WKT. Defaults in a stored
-schema are in the stored form.
+A TIMESTAMPTZ is stored as microseconds since the epoch. It may be sent as such a number or as ISO text, which is read
+in the collection's time zone if it has no offset. It is returned as ISO text in the request's zone, or else the
+collection's, or as selected date parts. A GEOMETRY is stored as WKB, and sent and returned as WKT. Defaults in a stored
+schema use the stored form.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ DEFAULT_TIMEZONE: Final = "UTC"
 
 
 class TimeForm(NamedTuple):
-    """How times are shown: in which zone, and as which parts of a date (none: as ISO text)."""
+    """The output format of timestamps: a time zone, and date parts (empty: ISO text)."""
 
     zone: str = DEFAULT_TIMEZONE
     parts: tuple[str, ...] = ()
 
 
 def check_timezone(name: str) -> None:
-    """Refuse what is no IANA time zone."""
+    """Raise BadParameterError unless `name` is an IANA time zone."""
     try:
         zone_of(name)
     except FilterError as error:
@@ -45,7 +45,7 @@ def check_timezone(name: str) -> None:
 
 
 def time_form_of(params: Mapping[str, str], zone: str) -> TimeForm:
-    """The form a read asks for; `zone` is the collection's."""
+    """Return the timestamp format that a read requests. `zone` is the collection's time zone."""
     asked = params.get(TIMEZONE_PROPERTY, "")
     if asked:
         check_timezone(asked)
@@ -58,7 +58,7 @@ def time_form_of(params: Mapping[str, str], zone: str) -> TimeForm:
 
 # --- in -------------------------------------------------------------------------------------------------------------
 def stored_times(values: Any, valid: npt.NDArray[np.bool_] | None, zone: str) -> npt.NDArray[np.int64] | None:
-    """Microseconds of a column of times; None where it holds something else."""
+    """Convert a timestamp column to microseconds; return None if it has another type."""
     if isinstance(values, np.ndarray):
         return values.astype(np.int64, copy=False) if values.dtype.kind == "i" and values.ndim == 1 else None
     if not isinstance(values, pa.Array) or values.type != pa.large_string():
@@ -73,7 +73,7 @@ def stored_times(values: Any, valid: npt.NDArray[np.bool_] | None, zone: str) ->
 
 
 def stored_shapes(values: Any, valid: npt.NDArray[np.bool_] | None) -> pa.Array | None:
-    """WKB of a column of shapes; None where it holds something else."""
+    """Convert a geometry column to WKB; return None if it has another type."""
     if not isinstance(values, pa.Array) or values.type not in (pa.large_string(), pa.large_binary()):
         return None
     is_text = values.type == pa.large_string()
@@ -87,7 +87,7 @@ def stored_shapes(values: Any, valid: npt.NDArray[np.bool_] | None) -> pa.Array 
 
 
 def stored_default(field: FieldSchema, zone: str) -> FieldSchema:
-    """The field with its default in the stored form."""
+    """Return the field with its default in stored form."""
     default = field.default
     if isinstance(default, str) and field.data_type is DataType.TIMESTAMPTZ:
         parsed = time_zones.parse_texts(pa.array([default], pa.large_string()), None, zone)
@@ -103,13 +103,13 @@ def stored_default(field: FieldSchema, zone: str) -> FieldSchema:
 
 
 def with_stored_defaults(schema: CollectionSchema, zone: str) -> CollectionSchema:
-    """The schema with all defaults in the stored form."""
+    """Return the schema with all defaults in stored form."""
     return msgspec.structs.replace(schema, fields=tuple(stored_default(field, zone) for field in schema.fields))
 
 
 # --- out ------------------------------------------------------------------------------------------------------------
 def with_shown_defaults(schema: CollectionSchema, zone: str) -> CollectionSchema:
-    """The inverse of `with_stored_defaults`."""
+    """Invert `with_stored_defaults`."""
     return msgspec.structs.replace(schema, fields=tuple(_shown_default(field, zone) for field in schema.fields))
 
 
@@ -124,7 +124,7 @@ def _shown_default(field: FieldSchema, zone: str) -> FieldSchema:
 
 
 def shown(field: FieldSchema, column: Column, time_form: TimeForm) -> OutgoingField:
-    """A result column as clients see it."""
+    """Convert a result column to the form that clients receive."""
     values = column.values
     if field.data_type is DataType.GEOMETRY:
         return OutgoingField(field, Column(geometry.to_texts(values), column.valid))

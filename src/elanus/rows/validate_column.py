@@ -1,6 +1,6 @@
-"""Checks of one sent column against its field. Each returns the column in the field's own dtype, or refuses.
+"""Validates one incoming column against its field, and converts it to the field's dtype.
 
-No loop over rows: Arrow and NumPy look at whole columns, and JSON is parsed by one call of msgspec for all rows.
+There is no Python loop over rows: Arrow and NumPy check whole columns, and one msgspec call parses all JSON rows.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_shapes, store
 Numbers = npt.NDArray[Any]
 _ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
 _HALF_CHARACTER: Final = re.compile(rb"\\u[dD][89aAbB]..(?!\\u[dD][c-fC-F])")
-"""The first escape of a pair without the second one."""
+"""A high surrogate escape without a following low surrogate."""
 _JSON_OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _SPARSE_ENTRY: Final = np.dtype([("index", "<u4"), ("value", "<f4")])
 _SPARSE_INDEX_END: Final = (1 << 32) - 1
@@ -59,8 +59,10 @@ _VECTOR_WORDS: Final[Mapping[DataType, str]] = {
 
 
 def checked_values(field: FieldSchema, column: Column, zone: str = DEFAULT_TIMEZONE) -> Column:
-    """The column's values checked and in storage dtype; its `valid` mask is passed on. Fillers are not looked at.
-    `zone` is that of times without an offset."""
+    """Validate a column and return it in its storage dtype, with the same `valid` mask.
+
+    The placeholders of null rows are not checked. `zone` applies to timestamps without an offset.
+    """
     kind = field.data_type
     if kind in (DataType.TIMESTAMPTZ, DataType.GEOMETRY):
         return Column(_converted(field, column, zone), column.valid)
@@ -88,7 +90,7 @@ def _converted(field: FieldSchema, column: Column, zone: str) -> Values:
 
 
 def type_mismatch(field: FieldSchema) -> NoReturn:
-    """Refuse a column whose type is not the field's."""
+    """Raise the error for a column whose type differs from the field's."""
     if field.data_type in _VECTOR_WORDS:
         word = _VECTOR_WORDS[field.data_type]
         raise BadParameterError(
@@ -138,7 +140,7 @@ def _integers(values: Numbers, kind: DataType, valid: Mask | None) -> Numbers:
 
 
 def check_finite(values: Numbers) -> None:
-    """Refuse NaN and infinities. A finite sum proves that all terms are finite; only an infinite one is looked into."""
+    """Reject NaN and infinities. A finite sum proves all terms finite, so only other sums are examined."""
     with np.errstate(over="ignore", invalid="ignore"):
         if np.isfinite(values.sum(dtype=values.dtype if values.dtype.itemsize > 2 else np.float32)):
             return
@@ -148,7 +150,7 @@ def check_finite(values: Numbers) -> None:
 
 
 def refuse_number(value: float) -> NoReturn:
-    """The refusal of a value that is not a finite number."""
+    """Raise the error for a value that is not a finite number."""
     text = "NaN" if np.isnan(value) else "+Inf" if value > 0 else "-Inf"
     raise RequestError(f"value '{text}' is not a number or infinity")
 
@@ -179,7 +181,7 @@ def _check_utf8(field: FieldSchema, values: pa.Array) -> None:
 
 
 def _first_above(lengths: Numbers, largest: int, valid: Mask | None) -> int:
-    """The first row whose length is above `largest`; -1 for none."""
+    """Return the first row whose length exceeds `largest`, or -1."""
     if int(lengths.max(initial=0)) <= largest:
         return -1
     above = lengths > largest if valid is None else (lengths > largest) & valid
@@ -198,7 +200,7 @@ def _json(field: FieldSchema, column: Column) -> pa.Array:
         raise BadParameterError(f"the length ({lengths[row]}) of {subject} exceeds max length ({JSON_BYTES_MAX})")
     is_empty = lengths == 0 if column.valid is None else (lengths == 0) & column.valid
     if not field.is_dynamic and is_empty.any():
-        # Node's client sends a null so, and says that it is there.
+        # The Node.js client sends null as an empty value marked valid.
         values = pc.if_else(pa.array(is_empty), pa.scalar(b"null", pa.large_binary()), values)
     present = values if column.valid is None else values.filter(pa.array(column.valid))
     if first_too_deep(present, JSON_DEPTH_MAX, ("[]", "{}"), has_strings=True) >= 0:
@@ -208,7 +210,7 @@ def _json(field: FieldSchema, column: Column) -> pa.Array:
 
 
 def _check_json(field: FieldSchema, values: pa.Array) -> None:
-    """Each row must be exactly one JSON value: parsed line by line in one call, then lengths compared row by row."""
+    """Require exactly one JSON value per row: parse all rows as lines in one call, then compare lengths."""
     try:
         values.cast(pa.large_string())
     except pa.ArrowInvalid:
@@ -224,19 +226,19 @@ def _check_json(field: FieldSchema, values: pa.Array) -> None:
 
 
 def _json_fault(rows: Sequence[bytes]) -> str:
-    """Which of the rows is the first that is no JSON, and why."""
+    """Describe the first row that is not valid JSON, and why."""
     for number, row in enumerate(rows):
         try:
             _ANY_JSON.decode(row)
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
             is_half = _HALF_CHARACTER.search(row) is not None
-            reason = "an escape names half of a character, write the character itself" if is_half else error
+            reason = "an escape is an unpaired surrogate, write the character itself" if is_half else error
             return f", row {number}: {reason}"
     return ""
 
 
 def json_rows(values: pa.Array) -> list[bytes]:
-    """The rows as bytes without raw line breaks, which JSON allows between tokens only, where a blank does as well."""
+    """Return the rows as bytes with newlines replaced by spaces; JSON allows raw newlines only between tokens."""
     data = values.buffers()[2]
     if data is not None and b"\n" in data.to_pybytes():
         return list(map(methodcaller("replace", b"\n", b" "), values.to_pylist()))
@@ -245,7 +247,7 @@ def json_rows(values: pa.Array) -> list[bytes]:
 
 
 def json_objects(values: pa.Array) -> list[dict[str, msgspec.Raw]]:
-    """Rows of valid JSON as objects whose values stay as written; refuses what is no object."""
+    """Decode valid JSON rows as objects with raw values. Raises BadParameterError if a row is not an object."""
     try:
         return _JSON_OBJECT.decode_lines(b"\n".join(json_rows(values)))
     except msgspec.ValidationError:
@@ -253,7 +255,7 @@ def json_objects(values: pa.Array) -> list[dict[str, msgspec.Raw]]:
 
 
 def check_dynamic_keys(values: pa.Array, static_names: frozenset[str]) -> None:
-    """Refuse undeclared keys that carry the name of a declared field, or of the dynamic field itself."""
+    """Reject dynamic keys that have the name of a declared field or of the dynamic field itself."""
     keys: set[str] = set().union(*json_objects(values))
     if DYNAMIC_FIELD_NAME in keys:
         raise BadParameterError(f"cannot set json key to: {DYNAMIC_FIELD_NAME}")
@@ -291,7 +293,7 @@ def _arrays(field: FieldSchema, column: Column) -> pa.Array:
 
 
 def _elements(field: FieldSchema, flat: pa.Array) -> pa.Array:
-    """The elements of all rows, in the element type."""
+    """Validate the flat elements of all rows and return them in the element type."""
     element = field.element_type
     if not len(flat):
         return pa.array([], arrow_type(element))
@@ -350,7 +352,7 @@ def _dense(field: FieldSchema, values: Any) -> Numbers:
 
 
 def check_finite_vectors(values: Numbers, kind: DataType) -> None:
-    """Refuse NaN and infinities in dense vectors as they are stored."""
+    """Reject NaN and infinities in dense vectors in their stored form."""
     if kind in (DataType.FLOAT_VECTOR, DataType.FLOAT16_VECTOR):
         check_finite(values)
     elif kind is DataType.BFLOAT16_VECTOR:
@@ -360,7 +362,7 @@ def check_finite_vectors(values: Numbers, kind: DataType) -> None:
 
 
 def _vector_lists(field: FieldSchema, column: Column) -> pa.Array:
-    """Rows of float32 vectors, one after another."""
+    """Validate vector arrays, whose rows are concatenated float32 vectors."""
     values = column.values
     if not isinstance(values, pa.Array) or values.type != pa.large_binary():
         type_mismatch(field)
@@ -388,7 +390,7 @@ def _vector_lists(field: FieldSchema, column: Column) -> pa.Array:
 
 
 def _sparse(field: FieldSchema, column: Column) -> pa.Array:
-    """Rows of (uint32 index, float32 value): indices strictly ascending, values finite and not negative."""
+    """Validate (uint32 index, float32 value) entries: strictly ascending indexes, finite non-negative values."""
     values = column.values
     if not isinstance(values, pa.Array) or values.type != pa.large_binary():
         type_mismatch(field)

@@ -1,5 +1,4 @@
-"""The columns that a request brings, each checked against its field. Everything that can be wrong with them is found
-here, before ids are drawn or anything is written."""
+"""Validates the columns of a write request. All errors are found here, before ids are allocated or rows written."""
 
 from __future__ import annotations
 
@@ -17,9 +16,9 @@ from elanus.rows.validate_column import check_dynamic_keys, checked_values, type
 
 
 def sent_columns(rules: RowRules, request: InsertRequest, *, is_upsert: bool) -> dict[str, Column]:
-    """The columns of the request by field name, each checked; fields not sent are absent.
+    """Validate the request's columns and return them by field name. Omitted fields are absent.
 
-    Nulls of fields with a default are filled already.
+    Nulls in fields that have a default are replaced by it.
     """
     if request.row_count <= 0:
         raise BadParameterError("num_rows should be greater than 0", expected="> 0", actual=request.row_count)
@@ -60,7 +59,7 @@ def _by_name(rules: RowRules, request: InsertRequest) -> dict[str, IncomingField
 
 
 def _check_surplus(rules: RowRules, sent: Mapping[str, IncomingField]) -> None:
-    """Not more columns than there are fields to be sent; an automatic key is none of them unless it may be given."""
+    """Reject more columns than there are input fields. An auto id counts only if clients may supply it."""
     given = rules.allows_given_ids or not rules.primary.auto_id
     accepted = sum(not field.is_function_output and (given or not field.is_primary) for field in rules.schema.fields)
     if len(sent) > accepted:

@@ -1,4 +1,4 @@
-"""Which rows of a conditional upsert are written: those whose sent version compares as asked to the stored one."""
+"""Conditional upsert: a row is written only if its sent version compares as required with the stored one."""
 
 from __future__ import annotations
 
@@ -16,24 +16,26 @@ from elanus.rows.rules import RowRules
 def check_condition(
     rules: RowRules, condition: WriteCondition, changes: Mapping[str, Change], sent: Mapping[str, Column]
 ) -> None:
-    """Refuse one that cannot be decided, or that would not say what happens when it is sent twice."""
+    """Reject a condition that cannot be evaluated, or whose request would not be idempotent."""
     name = condition.field
     field = rules.fields.get(name)
     if field is None:
         raise BadParameterError(f'write_condition names unknown field "{name}"')
     has_role = field.is_primary or field.is_partition_key or field.is_clustering_key
     if has_role or not field.data_type.is_integer:
-        raise BadParameterError(f'write_condition needs an integer field without a role, and "{name}" is none')
+        raise BadParameterError(f'write_condition needs an integer field that is not a key, and "{name}" is not one')
     column = sent.get(name)
     if column is None or column.valid is not None:
         raise BadParameterError(f'write_condition needs a value of field "{name}" in every row')
     if changes and condition.comparison is Comparison.GREATER_OR_EQUAL:
-        raise BadParameterError("write_condition gte only goes with fields that are replaced whole: take gt")
+        raise BadParameterError("write_condition gte requires all fields to be replaced whole: use gt")
 
 
 def rows_to_write(condition: WriteCondition, keys: Column, places: Rows, sent: Column, stored: Column | None) -> Mask:
-    """Which rows are written. `places`: of each key its row in `stored`, -1 where it is not there. A stored null is
-    lower than every version."""
+    """Return the mask of rows to write. A stored null is lower than every version.
+
+    `places` is each key's row in `stored`, or -1 if it does not exist.
+    """
     there = places >= 0
     if condition.missing is MissingRow.REFUSE and not there.all():
         key = key_at(keys, int(np.argmin(there)))

@@ -11,7 +11,7 @@ from tests.nodes.proxy.requests import expect, ids, insert, sent, vectors
 @pytest.mark.parametrize(
     ("row", "reason"),
     [
-        (rb'{"a": "\ud83d"}', "an escape names half of a character, write the character itself"),
+        (rb'{"a": "\ud83d"}', "an escape is an unpaired surrogate, write the character itself"),
         (b"{'a': 1}", "JSON is malformed"),
         (b"1 2", "JSON is malformed: trailing characters"),
     ],

@@ -244,8 +244,11 @@ REFUSED: dict[str, tuple[InsertRequest, str]] = {
     "half a struct": (insert(ONE, sizes([[1]]), updates=(at("s", "[0]"),)), "takes exactly: size, spot"),
     "unknown part": (insert(ONE, sizes([[1]]), updates=(at("s", "[0][x]"),)), 'has no part "x"'),
     "a part alone": (insert(ONE, sizes([[1]]), partial_update=True), "inconsistent array length in struct field s"),
-    "a part of an array": (insert(ONE, numbers([[1]]), updates=(at("numbers", "[0][x]"),)), "names no place in field"),
-    "no path": (insert(ONE, numbers([[1]]), updates=(at("numbers", ""),)), "names no place in field"),
+    "a part of an array": (
+        insert(ONE, numbers([[1]]), updates=(at("numbers", "[0][x]"),)),
+        "is not a valid path in field",
+    ),
+    "no path": (insert(ONE, numbers([[1]]), updates=(at("numbers", ""),)), "is not a valid path in field"),
     "a text": (insert(ONE, sent("name", DataType.VARCHAR, ["x"]), updates=(at("name", "[0]"),)), "requires Array, "),
     "not sent": (insert(ONE, updates=(at("doc", '["a"]'),)), "not present in fields_data"),
     "a path to append": (
@@ -255,7 +258,7 @@ REFUSED: dict[str, tuple[InsertRequest, str]] = {
     "unknown version": (newer([1], [2], WriteCondition("nope", Comparison.GREATER)), 'unknown field "nope"'),
     "the key as version": (
         newer([1], [2], WriteCondition("id", Comparison.GREATER)),
-        "an integer field without a role",
+        "an integer field that is not a key",
     ),
     "a text as version": (newer([1], [2], WriteCondition("name", Comparison.GREATER)), "an integer field without a"),
     "no version": (insert(ONE, condition=GREATER), "a value of field"),

@@ -1,10 +1,10 @@
-"""LIKE patterns and regular expressions: classified once, matched by Arrow's string kernels.
+r"""LIKE patterns and regular expressions: classified once, then matched by Arrow's string kernels.
 
-Milvus 2.6 has two readings of a backslash. A pure prefix, suffix or infix (`a%`, `%a`, `%a%`) is plain text in which
-only `\\%` and `\\_` are escapes. Any other pattern goes to the general engine, where a backslash escapes whatever
-follows and a trailing one is dropped. `_` is one byte, so a two-byte character needs two of them.
+Milvus 2.6 treats a backslash in two ways. A pure prefix, suffix or infix pattern (`a%`, `%a`, `%a%`) is plain text in
+which only `\%` and `\_` are escapes. Any other pattern goes to the general engine, where a backslash escapes the next
+character and a trailing backslash is dropped. `_` matches one byte, so a two-byte character needs two.
 
-Regular expressions are RE2's, over characters, and may match anywhere.
+Regular expressions use RE2 syntax, operate on characters, and are unanchored.
 """
 
 from __future__ import annotations
@@ -38,14 +38,13 @@ class LikeShape(Enum):
 
 
 class LikePattern(msgspec.Struct, frozen=True):
-    """A classified pattern; `text` is plain text, or an RE2 pattern: over Latin-1 bytes where the shape is GENERAL,
-    over characters where it is REGEX."""
+    """A classified pattern. `text` is plain text, or RE2 over Latin-1 bytes (GENERAL) or over characters (REGEX)."""
 
     shape: LikeShape
     text: str = ""
 
     def matches(self, values: pa.Array) -> Mask:
-        """Which of the large_string `values` match; shape (len(values),)."""
+        """Return the mask of the large_string `values` that match."""
         match self.shape:
             case LikeShape.ALL:
                 return np.ones(len(values), np.bool_)
@@ -65,7 +64,7 @@ class LikePattern(msgspec.Struct, frozen=True):
 
 
 def compile_like(pattern: str) -> LikePattern:
-    """Classify `pattern`. Raises FilterError for one the engine cannot hold."""
+    """Classify a LIKE pattern. Raises FilterError if it is too complex for the regex engine."""
     if pattern == "":
         return LikePattern(LikeShape.EQUAL, "")
     if pattern in ("%", "%%"):
@@ -81,7 +80,7 @@ def compile_like(pattern: str) -> LikePattern:
 
 
 def compile_regex(pattern: str) -> LikePattern:
-    """The pattern of `=~`. Raises FilterError for one that RE2 refuses."""
+    """Compile the pattern of `=~`. Raises FilterError if RE2 rejects it."""
     try:
         pc.match_substring_regex(pa.array([""], pa.large_string()), pattern)
     except pa.ArrowInvalid as error:

@@ -19,18 +19,19 @@ _CHAIN_MAX: Final = 3
 _HASH_BITS: Final = 16
 _HASH_SIZE_MAX: Final = 1 << 12
 _ARROW_SORTS_FROM: Final = 256
-"""Strings from which Arrow sorts faster than Python; it also lets other threads run."""
+"""From this many strings, Arrow sorts faster than Python. It also releases the GIL."""
 _PIECE_TEXTS: Final = 1 << 13
-"""Strings that are turned into Arrow's while no other thread runs."""
+"""Strings converted to Arrow per chunk, during which the GIL is held."""
 _HASH_FACTOR: Final = np.uint64(0x9E3779B97F4A7C15)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class NumberSet:
-    """Distinct numbers in ascending order, of the dtype of the columns they are probed with (integers: int64).
+    """Sorted distinct numbers, in the dtype of the columns they are probed with (int64 for integers).
 
-    `table` is, for integers that lie close together, one truth value per integer from values[0] - 1 to values[-1] + 1;
-    otherwise a table over the top 16 bits of a multiplicative hash, which lets few strangers through to an exact probe.
+    For a dense range of integers, `table` has one boolean per integer from values[0] - 1 to values[-1] + 1. If
+    `hashed`, it is indexed by the top 16 bits of a multiplicative hash and filters out most non-members before an exact
+    probe.
     """
 
     values: npt.NDArray[Any]
@@ -39,11 +40,11 @@ class NumberSet:
 
     @staticmethod
     def of(values: Iterable[int | float] | npt.NDArray[np.int64], dtype: str) -> NumberSet:
-        """The set of `values`, narrowed to `dtype`."""
+        """Build the set of `values`, cast to `dtype`."""
         if not isinstance(values, np.ndarray):
             values = np.array(list(values), "<f8" if dtype.startswith("<f") else dtype)
         with np.errstate(over="ignore"):
-            # Through float64, as each of the numbers alone would go.
+            # Cast through float64, as a single constant would be.
             members = distinct(values.astype("<f8").astype(dtype) if dtype.startswith("<f") else values.astype(dtype))
         if members.dtype.kind != "i" or len(members) <= _CHAIN_MAX:
             return NumberSet(members, None, False)
@@ -59,7 +60,7 @@ class NumberSet:
         return NumberSet(members, table, True)
 
     def contains(self, column: npt.NDArray[Any]) -> Mask:
-        """Which entries of `column` are in the set."""
+        """Return the mask of entries that are in the set."""
         if len(self.values) <= _CHAIN_MAX:
             found = np.zeros(len(column), np.bool_)
             for value in self.values.tolist() if self.values.dtype.kind == "i" else self.values:
@@ -101,7 +102,6 @@ class StringSet:
 
     @staticmethod
     def of(values: Iterable[str]) -> StringSet:
-        """The set of `values`."""
         given = list(values)
         if len(given) < _ARROW_SORTS_FROM:
             return StringSet(pa.array(sorted(set(given), key=str.encode), pa.large_string()))
@@ -110,20 +110,20 @@ class StringSet:
         return StringSet(members.take(pc.array_sort_indices(members)))
 
     def contains(self, column: pa.Array) -> Mask:
-        """Which entries of the large_string `column` are in the set."""
+        """Return the mask of the large_string entries that are in the set."""
         found = pc.is_in(column, options=pc.SetLookupOptions(self.values))
         return np.asarray(found.to_numpy(zero_copy_only=False), np.bool_)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class BoolSet:
-    """Which of the two truth values are members."""
+    """A set of booleans."""
 
     has_false: bool
     has_true: bool
 
     def contains(self, column: Mask) -> Mask:
-        """Which entries of `column` are in the set."""
+        """Return the mask of entries that are in the set."""
         return np.where(column, self.has_true, self.has_false)
 
 

@@ -1,4 +1,4 @@
-"""Filters by words: `text_match` and `phrase_match` over columns whose texts are analysed once and kept."""
+"""Evaluates `text_match` and `phrase_match` on columns, analyzing each text once and caching its terms."""
 
 from __future__ import annotations
 
@@ -14,30 +14,30 @@ from elanus.text.positions import Occurrences
 from elanus.text.token_cache import KeptTexts
 
 FEW_SHARE: Final = 64
-"""Of at most one row in so many the texts are analysed by themselves."""
+"""If at most one row in this many is needed, those rows are analyzed directly, bypassing the cache."""
 
 
 @runtime_checkable
 class GrowingSource(Protocol):
-    """The rows from `first_row` on of columns that only grow."""
+    """A view of append-only columns, starting at `first_row`."""
 
     @property
     def first_row(self) -> int:
-        """Where it begins."""
+        """The offset of the view's first row in the columns."""
         ...
 
     @property
     def texts(self) -> ShredCache:
-        """What is kept of the columns' texts."""
+        """The cache of analyzed text for the columns."""
         ...
 
     def whole_column(self, field_id: int) -> Column:
-        """All rows of a field, those before `first_row` too."""
+        """Return all rows of a field, including those before `first_row`."""
         ...
 
 
 def passing(leaf: MatchText, scope: Scope) -> Mask:
-    """The rows of the scope whose text passes; meaningful where the field is not NULL."""
+    """Return the rows of the scope whose text matches. The result is meaningless where the field is NULL."""
     source, rows, field_id = scope.source, scope.rows, leaf.operand.field_id
     is_few = rows is not None and len(rows) * FEW_SHARE <= source.row_count
     if not is_few and isinstance(source, GrowingSource):

@@ -1,9 +1,8 @@
-"""TIMESTAMPTZ columns and time zones: ISO texts to microseconds since the epoch, and back in any IANA zone.
+"""Converts TIMESTAMPTZ columns between ISO 8601 text and microseconds since the epoch, in any IANA time zone.
 
-Zones are asked through `zoneinfo` for one calendar year at a time; the offsets of that year become a small table, and
-whole columns are looked up in it. Of the two offsets around a change, a time that local clocks skip or show twice takes
-the one nearer to UTC, as Go and so Milvus does. Beyond the years of `datetime` the 400-year cycle of the calendar is
-used.
+Offsets are read from `zoneinfo` one calendar year at a time into a small table, in which whole columns are looked up. A
+local time that is skipped or repeated at a transition takes the offset nearer to UTC, as in Go and therefore Milvus.
+Years outside the range of `datetime` are mapped into it by the calendar's 400-year cycle.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ _DAY_S: Final = 86_400
 _CYCLE_YEARS: Final = 400
 _CYCLE_S: Final = 146_097 * _DAY_S
 _YEAR_MAX: Final = 9998
-"""The last year whose end `datetime` knows."""
+"""The last year whose end `datetime` can represent."""
 _PROBE_DAYS: Final = 7
-"""Spacing at which a year is probed for changes of the offset: no zone changes it and back within a week."""
+"""The interval at which a year is probed for offset changes. No zone changes and changes back within a week."""
 _PATTERN: Final = (
     r"^(?P<year>\d{4})-(?P<month>\d\d)-(?P<day>\d\d)"
     r"(?:[T ](?P<hour>\d\d):(?P<minute>\d\d):(?P<second>\d\d)(?:\.(?P<fraction>\d{1,9}))?)?"
@@ -39,7 +38,7 @@ TIME_PARTS: Final = ("year", "month", "day", "hour", "minute", "second", "micros
 
 
 class _Table(NamedTuple):
-    """From each moment on (seconds since the epoch, ascending), the zone's offset in seconds."""
+    """A zone's UTC offset in seconds from each of the ascending `starts` (seconds since the epoch)."""
 
     starts: npt.NDArray[np.int64]
     offsets: npt.NDArray[np.int64]
@@ -47,7 +46,7 @@ class _Table(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def _year_table(zone_name: str, year: int) -> _Table:
-    """Offsets over one calendar year (UTC) within the years of `datetime`."""
+    """Return the offsets during one UTC calendar year within the range of `datetime`."""
     zone = zone_of(zone_name)
     begin = int(datetime(year, 1, 1, tzinfo=UTC).timestamp())
     end = int(datetime(year + 1, 1, 1, tzinfo=UTC).timestamp())
@@ -72,7 +71,7 @@ def _offset_s(zone: tzinfo, moment_s: int) -> int:
 
 
 def _table(zone_name: str, years: npt.NDArray[np.int64]) -> _Table:
-    """Offsets over all these years and one on each side."""
+    """Return the offsets during these years and the years next to them."""
     wanted = np.unique(np.concatenate([years - 1, years, years + 1]))
     starts, offsets = [], []
     for year in wanted.tolist():
@@ -88,7 +87,7 @@ def _years(moments_s: npt.NDArray[np.int64]) -> npt.NDArray[np.int64]:
 
 
 def offsets_at(moments_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDArray[np.int64]:
-    """The zone's offset in seconds at each moment (seconds since the epoch)."""
+    """Return the zone's offset in seconds at each instant (seconds since the epoch)."""
     if zone_name == "UTC" or not len(moments_s):
         return np.zeros(len(moments_s), np.int64)
     table = _table(zone_name, _years(moments_s))
@@ -96,23 +95,23 @@ def offsets_at(moments_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDArray[
 
 
 def _offsets_of_local(clock_s: npt.NDArray[np.int64], zone_name: str) -> npt.NDArray[np.int64]:
-    """The zone's offset in seconds where its clocks show these times.
+    """Return the zone's offset in seconds at each local wall-clock time.
 
-    The offset at the time read as UTC leads near the moment that is meant, and the offset there is the answer: `Date`
-    of Go's package `time` looks it up like this.
+    Like Go's `time.Date`, this reads the time as UTC to get a first offset, which leads close to the intended instant,
+    and returns the offset there.
     """
     return offsets_at(clock_s - offsets_at(clock_s, zone_name), zone_name)
 
 
 class Parsed(NamedTuple):
-    """Microseconds since the epoch, and the first row that could not be read (-1: none)."""
+    """Microseconds since the epoch, and the first row that could not be parsed (-1: none)."""
 
     values: Microseconds
     wrong: int
 
 
 def parse_texts(texts: pa.Array, valid: Mask | None, zone_name: str) -> Parsed:
-    """ISO texts, those without an offset read in the zone; rows that are not valid are 0."""
+    """Parse ISO timestamps, reading those without an offset in the given zone. Null rows become 0."""
     present = texts if valid is None else pc.if_else(pa.array(valid), texts, pa.scalar(None, texts.type))
     match = pc.extract_regex(present, pattern=_PATTERN)
     numbers = {name: _numbers(match, name) for name in ("year", "month", "day", "hour", "minute", "second")}
@@ -146,7 +145,7 @@ def _numbers(match: Any, name: str) -> npt.NDArray[np.int64]:
 
 
 def clock(numbers: dict[str, npt.NDArray[np.int64]]) -> tuple[npt.NDArray[np.int64], Mask]:
-    """Seconds that a clock shows, counted as if it were UTC, and where such a time exists."""
+    """Return wall-clock times as seconds since the epoch, as if UTC, and the mask of valid dates and times."""
     year, month, day = numbers["year"], numbers["month"], numbers["day"]
     hour, minute, second = numbers["hour"], numbers["minute"], numbers["second"]
     months = (year - 1970) * 12 + np.clip(month, 1, 12) - 1
@@ -158,7 +157,7 @@ def clock(numbers: dict[str, npt.NDArray[np.int64]]) -> tuple[npt.NDArray[np.int
 
 
 def to_texts(values: Microseconds, zone_name: str) -> pa.Array:
-    """RFC 3339 in the zone, without trailing zeros: `2025-01-31T12:00:00.5+08:00`, `Z` for UTC."""
+    """Format as RFC 3339 in the zone, without trailing zeros: `2025-01-31T12:00:00.5+08:00`, or `Z` for UTC."""
     offsets = offsets_at(values // SECOND_US, zone_name)
     clock = np.datetime_as_string((values + offsets * SECOND_US).view("M8[us]"), unit="us")
     trimmed = np.strings.rstrip(np.strings.rstrip(clock, "0"), ".")
@@ -176,7 +175,7 @@ def _suffix(offset_s: int) -> str:
 
 
 def to_parts(values: Microseconds, zone_name: str, names: tuple[str, ...]) -> pa.Array:
-    """The named `TIME_PARTS` of each moment on the zone's clock, as lists of integers in that order."""
+    """Return the named `TIME_PARTS` of each timestamp in the zone, as lists of integers in that order."""
     local = values + offsets_at(values // SECOND_US, zone_name) * SECOND_US
     days = (local // (SECOND_US * _DAY_S)).view("M8[D]")
     months, years = days.astype("M8[M]"), days.astype("M8[Y]")

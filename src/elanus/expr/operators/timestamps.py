@@ -29,19 +29,18 @@ _DURATION: Final = re.compile(
 
 
 class Interval(msgspec.Struct, frozen=True):
-    """Calendar months, and seconds on top."""
+    """A duration of calendar months plus seconds."""
 
     months: int
     seconds: int
 
     def negated(self) -> Interval:
-        """The same length backwards."""
         return Interval(-self.months, -self.seconds)
 
 
 @lru_cache(maxsize=64)
 def zone_of(name: str) -> tzinfo:
-    """The IANA time zone of that name. Raises FilterError."""
+    """Return the IANA time zone with this name. Raises FilterError if it is unknown."""
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
@@ -49,8 +48,9 @@ def zone_of(name: str) -> tzinfo:
 
 
 def iso_microseconds(text: str, zone: tzinfo) -> int:
-    """RFC 3339 or `YYYY-MM-DD HH:MM:SS` as microseconds since the epoch; without an offset it is read in `zone`. Of the
-    two offsets of a time that local clocks skip or show twice, the one nearer to UTC counts, as in `zones`.
+    """Parse RFC 3339 or `YYYY-MM-DD HH:MM:SS` to microseconds since the epoch, in `zone` if there is no offset.
+
+    A local time that is skipped or repeated takes the offset nearer to UTC, as in `time_zones`.
     """
     unknown = FilterError(f"invalid timestamp string: '{text}'. Does not match any known format")
     match = _FORM.fullmatch(text)
@@ -85,7 +85,7 @@ def _offset(text: str) -> timezone:
 
 
 def parse_interval(text: str) -> Interval:
-    """An ISO 8601 duration of integers, at most ten thousand years. Raises FilterError."""
+    """Parse an ISO 8601 duration of integers. Raises FilterError if it is malformed or exceeds 10,000 years."""
     match = _DURATION.fullmatch(text)
     if match is None or text == "P":
         raise FilterError(f"invalid ISO 8601 duration: {text}")
@@ -97,8 +97,9 @@ def parse_interval(text: str) -> Interval:
 
 
 def shifted(microseconds: npt.NDArray[np.int64], interval: Interval) -> npt.NDArray[np.int64]:
-    """Each moment plus the interval, in UTC: parts of a second are dropped, and a day beyond its month's end rolls on
-    into the next month (31 January plus one month is 3 March, or 2 in a leap year).
+    """Add an interval to each timestamp, in UTC, dropping fractions of a second.
+
+    A day past the end of its month rolls over: 31 January plus one month is 3 March, or 2 March in a leap year.
     """
     seconds = microseconds // _MICRO
     if interval.months:

@@ -1,8 +1,9 @@
-"""Filter text to tokens: one master regular expression, and a short cut for long literal lists.
+"""The filter lexer: one master regular expression, plus fast paths for long lists of literals.
 
-A list of plain numbers or of strings without escapes becomes one token, decoded in C; a filter with a thousand
-keys costs what its bytes cost. Anything unusual in a list (escapes, octal, signs, names) takes the ordinary road.
-So does `name == 1 or name == 2 or …`, where the text is long. Both are read in pieces, between which other threads run.
+A list of plain numbers, or of strings without escapes, becomes one token that is decoded in C, so a filter with a
+thousand keys costs only as much as its bytes. A list with anything unusual (escapes, octal, signs, names) takes the
+general path. In a long filter, `name == 1 or name == 2 or …` also becomes one token. Both are read in chunks, so that
+other threads can run in between.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _MASTER = re.compile(
 _STEP = re.compile(rf"\[(?:(?P<key>{_STRING})|(?P<index>[0-9]+))\]")
 _PLAIN_STRING = re.compile(r"""\s*(?:"([^"\\\r\n]*)"|'([^'\\\r\n]*)')\s*(?:,|(?=\]))""")
 _PIECE_STRINGS: Final = 1 << 11
-"""Strings of a list that are found at once."""
+"""List strings matched per chunk."""
 _SOME_STRINGS = re.compile(rf"(?:{_PLAIN_STRING.pattern}){{1,{_PIECE_STRINGS}}}")
 _PLAIN_LITERAL: Final = r"""(?:"([^"\\\r\n]*)"|'([^'\\\r\n]*)'|(-?(?:0|[1-9][0-9]{0,17})(?![0-9.]))) """.strip()
 _OR: Final = r"(?:(?:or|OR)(?![A-Za-z0-9_])|\|\|)"
@@ -53,9 +54,9 @@ _CHAIN: Final = re.compile(
     rf"({_NAME})\s*==\s*{_PLAIN_LITERAL}(?:\s*{_OR}\s*\1\s*==\s*{_PLAIN_LITERAL}){{1,{_PIECE_STRINGS}}}(?=\s*(?:\)|\Z|{_OR}))"
 )
 _CHAIN_TEXT_MIN: Final = 1 << 10
-"""Characters from which a filter is looked through for chains of equalities."""
+"""Filters at least this long are checked for chains of equalities."""
 _PIECE_CHARACTERS: Final = 1 << 15
-"""Characters of a list of integers that are decoded at once."""
+"""Characters of an integer list decoded per chunk."""
 _INTEGERS = msgspec.json.Decoder(list[int])
 _ESCAPED = re.compile(
     rb"""\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-3][0-7]{2})|(.))""", re.DOTALL
@@ -71,8 +72,10 @@ _BOOLEANS: Final = {"true": True, "True": True, "TRUE": True, "false": False, "F
 
 
 class Token(NamedTuple):
-    """`kind` is a class (`int float string bool list name chain part template end`) or the operator itself. The value
-    of a list is a list, or an array where it is long and all integers."""
+    """A token. `kind` is a class (`int float string bool list name chain part template end`) or the operator.
+
+    A list's value is a Python list, or an array if it is long and all integers.
+    """
 
     kind: str
     value: Any
@@ -81,14 +84,14 @@ class Token(NamedTuple):
 
 
 def syntax_error(text: str, position: int, message: str) -> FilterError:
-    """A syntax error with line and column as ANTLR counts them (lines from 1, columns from 0)."""
+    """Return a syntax error with ANTLR's position convention: lines from 1, columns from 0."""
     line = text.count("\n", 0, position) + 1
     column = position - (text.rfind("\n", 0, position) + 1)
     return FilterError(f"line {line}:{column} {message}")
 
 
 def tokenize(text: str) -> list[Token]:
-    """All tokens of `text`, closed by one `end` token."""
+    """Return all tokens of `text`, followed by one `end` token."""
     tokens: list[Token] = []
     position = 0
     while True:
@@ -117,13 +120,13 @@ def tokenize(text: str) -> list[Token]:
 
 
 def _ends_with_equality(tokens: list[Token]) -> bool:
-    """Whether the last three are `name == literal`, and nothing before them binds tighter than `or`."""
+    """Return whether the last tokens are `name == literal`, with nothing before that binds tighter than `or`."""
     kinds = [token.kind for token in tokens[-4:]]
     return kinds[-3:-1] == ["name", "=="] and (len(kinds) == 3 or kinds[0] in ("(", "or"))
 
 
 def _chain(text: str, start: int) -> Token | None:
-    """`name == literal or name == literal or …` from `start` on as one token, where it is that and nothing more."""
+    """Match `name == literal or name == literal or …` at `start` as one token, or return None."""
     match = _CHAIN.match(text, start)
     if match is None:
         return None
@@ -195,7 +198,7 @@ def _integer(word: str) -> int:
 
 
 def out_of_range(word: str) -> FilterError:
-    """An integer literal that does not fit 64 bits."""
+    """Return the error for an integer literal that does not fit in 64 bits."""
     return FilterError(f'strconv.ParseInt: parsing "{word[:64]}": value out of range')
 
 
@@ -213,8 +216,10 @@ def _floating(word: str) -> float:
 
 
 def unquote(word: str) -> str:
-    """The text of a quoted string with its escapes replaced; hexadecimal and octal escapes are UTF-8 bytes. Two escapes
-    that are the halves of one character, as JSON writes an emoji, are that character."""
+    """Return the contents of a quoted string with its escapes decoded.
+
+    Hexadecimal and octal escapes are UTF-8 bytes. A surrogate pair, as JSON uses for an emoji, is one character.
+    """
     body = word[1:-1]
     if "\\" not in body:
         return body
@@ -241,7 +246,7 @@ def _unescape(match: re.Match[bytes]) -> bytes:
 
 
 def _plain_list(text: str, start: int) -> Token | None:
-    """The whole list at `start` as one token if it holds only plain literals; None sends it the ordinary way."""
+    """Match a list of plain literals at `start` as one token, or return None to use the general path."""
     first = text[start + 1 : start + 2]
     if first and first in "-0123456789":
         end = text.find("]", start)
@@ -253,14 +258,14 @@ def _plain_list(text: str, start: int) -> Token | None:
     strings: list[str] = []
     position = start + 1
     while (piece := _SOME_STRINGS.match(text, position)) is not None:
-        found = _PLAIN_STRING.findall(text, position, piece.end() + 1)  # with the bracket, which the last one looks at
+        found = _PLAIN_STRING.findall(text, position, piece.end() + 1)  # the lookahead needs the bracket
         strings += [double or single for double, single in found]
         position = piece.end()
     return Token("list", strings, start, position + 1) if strings and text[position : position + 1] == "]" else None
 
 
 def _integers(text: str, start: int, stop: int) -> npt.NDArray[np.int64] | None:
-    """The integers between commas in text[start:stop]; None where there is anything else."""
+    """Parse the comma-separated integers in text[start:stop]; return None if there is anything else."""
     pieces = []
     while start < stop:
         comma = text.find(",", start + _PIECE_CHARACTERS, stop)

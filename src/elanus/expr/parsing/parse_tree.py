@@ -1,6 +1,6 @@
-"""The parse tree of a filter: what was written, before names and types mean anything.
+"""The parse tree of a filter, before names and types are resolved.
 
-Every node carries the half-open character range [start, end) of its source text, used by messages only.
+Every node carries the half-open character range [start, end) of its source text, used only in error messages.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Literal(Node, frozen=True):
 
 
 class ListLiteral(Node, frozen=True):
-    """A list made of plain literals only; an array of int64 where it is long and all integers."""
+    """A list of plain literals, stored as an int64 array if it is long and all integers."""
 
     values: list[Any] | np.ndarray
 
@@ -39,14 +39,14 @@ class ListNode(Node, frozen=True):
 
 
 class Name(Node, frozen=True):
-    """An identifier; `path` is what stood in brackets directly behind it."""
+    """An identifier. `path` holds the bracketed keys and indexes that directly follow it."""
 
     name: str
     path: tuple[PathStep, ...]
 
 
 class Part(Node, frozen=True):
-    """`$[name]`: a part of the struct whose elements are looked at one by one."""
+    """`$[name]`: a sub-field of the current element of a struct array."""
 
     name: str
 
@@ -107,7 +107,7 @@ class Chain(Node, frozen=True):
 
 
 class Between(Node, frozen=True):
-    """`lower < target <= upper`, already turned so that `lower` is the smaller side."""
+    """`lower < target <= upper`, normalized so that `lower` is the smaller side."""
 
     lower: Node
     lower_inclusive: bool

@@ -1,7 +1,8 @@
-"""Filter tokens to a parse tree: precedence climbing after Vaughan Pratt (1973), with Milvus's table of precedences.
+"""The filter parser: Pratt (1973) precedence climbing, with Milvus's operator precedences.
 
-Unary operators bind tighter than comparisons, so `not a == 1` is `(not a) == 1`; a range `1 < a < 5` is recognised
-where the middle is a bare name. Nesting and chains are bounded, so no text can exhaust the stack.
+Unary operators bind tighter than comparisons, so `not a == 1` is `(not a) == 1`. A range such as `1 < a < 5` is
+recognized if the middle is a bare name. Nesting depth and operator chains are limited, so no input can overflow the
+stack.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _INTERVAL_WORDS: Final = ("interval", "INTERVAL")
 
 
 def parse(text: str) -> Node | None:
-    """The parse tree of `text`; None for blank text. Raises FilterError with the bare reason."""
+    """Parse a filter; return None for blank text. Raises FilterError with just the reason."""
     if not text.strip(" \t\r\n"):
         return None
     parser = _Parser(text, tokenize(text))
@@ -72,11 +73,11 @@ class _Parser:
         self._depth = 0
 
     def peek(self, ahead: int = 0) -> Token:
-        """The token `ahead` places on; the last one stands for everything behind it."""
+        """Return the token `ahead` positions from the current one, or the `end` token past the end."""
         return self._tokens[min(self._position + ahead, len(self._tokens) - 1)]
 
     def expression(self, floor: int) -> Node:
-        """The longest expression whose operators bind at least as tightly as `floor`."""
+        """Parse the longest expression whose operators have a precedence of at least `floor`."""
         self._depth += 1
         if self._depth > NESTING_MAX:
             raise FilterError(f"expression nests deeper than {NESTING_MAX} levels")
@@ -215,7 +216,7 @@ class _Parser:
         return self._name(token)
 
     def _struct_part(self, token: Token) -> Node | None:
-        """`struct[name]` or `struct[index][name]` from its first token on; None if something else follows."""
+        """Parse `struct[name]` or `struct[index][name]` after its first token, or return None."""
         word, path = token.value
         inner, close = self.peek(1), self.peek(2)
         is_element = len(path) == 1 and isinstance(path[0], int)

@@ -57,7 +57,7 @@ WAYS_OUT = (
     ("field like 'a%'", "name like 'a%'", ("name.startswith('a')",)),
     ("array_length(field)", "array_length(tags) > 1", ("len(tags) > 1",)),
     ("plain quotes: 'a'", "name == 'a'", ("name == “a”",)),
-    ("written: \\'", "name == 'it\\'s'", ("name == 'it''s'",)),
+    ("a string as: \\'", "name == 'it\\'s'", ("name == 'it''s'",)),
 )
 """Words of the message, a filter that does what they say, and filters that are refused with them."""
 

@@ -242,7 +242,7 @@ REFUSED: dict[str, tuple[InsertRequest, str]] = {
     "no element": (insert(ONE, numbers([[1]]), updates=(at("numbers", "[2]"),)), "row 1 has 2 elements"),
     "two elements": (insert(ONE, numbers([[1, 2]]), updates=(at("numbers", "[0]"),)), "exactly one value"),
     "half a struct": (insert(ONE, sizes([[1]]), updates=(at("s", "[0]"),)), "takes exactly: size, spot"),
-    "unknown part": (insert(ONE, sizes([[1]]), updates=(at("s", "[0][x]"),)), 'has no part "x"'),
+    "unknown part": (insert(ONE, sizes([[1]]), updates=(at("s", "[0][x]"),)), 'has no sub-field "x"'),
     "a part alone": (insert(ONE, sizes([[1]]), partial_update=True), "inconsistent array length in struct field s"),
     "a part of an array": (
         insert(ONE, numbers([[1]]), updates=(at("numbers", "[0][x]"),)),
@@ -260,7 +260,10 @@ REFUSED: dict[str, tuple[InsertRequest, str]] = {
         newer([1], [2], WriteCondition("id", Comparison.GREATER)),
         "an integer field that is not a key",
     ),
-    "a text as version": (newer([1], [2], WriteCondition("name", Comparison.GREATER)), "an integer field without a"),
+    "a text as version": (
+        newer([1], [2], WriteCondition("name", Comparison.GREATER)),
+        "an integer field that is not a",
+    ),
     "no version": (insert(ONE, condition=GREATER), "a value of field"),
     "null as version": (insert(ONE, versions([None]), condition=GREATER), "a value of field"),
     "twice the same change": (

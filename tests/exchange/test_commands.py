@@ -47,7 +47,7 @@ def test_in_and_out(
     to, back = ("--to", server.uri), ("--from", server.uri)
     proposed, _ = run(capsys, "import", str(films), *to, "--dry-run")
     assert 'rating = {type = "DOUBLE"' in proposed and not client.has_collection("films")
-    assert "say --yes" in fails(capsys, "import", str(films), *to)
+    assert "pass --yes" in fails(capsys, "import", str(films), *to)
     assert "3 rows are in films" in run(capsys, "import", str(films), *to, "--yes")[1]
     (hits,) = client.search("films", ["lords and lands"], anns_field="words", limit=1, output_fields=["title"])
     assert hits[0]["entity"]["title"] == "Ran"

@@ -1,5 +1,5 @@
-"""The outermost layer: settings, the composition root, the command line, the embedded shape and the demo.
+"""The outermost layer: settings, the composition root, the command line, embedded mode and the demo.
 
-Everything that belongs to the process rather than to a role lives here: signals, ports, helper processes. Roles are
-made here, from one frozen `Settings` that is read once, at the start.
+Everything that belongs to the process rather than to a role is here: signals, ports and child processes. Roles are
+constructed here from one frozen `Settings`, which is read once at startup.
 """

@@ -1,8 +1,8 @@
-"""The `elanus` command: serve, demo, settings. Commands of a cluster, and those that move a store, stand beside it.
+"""The `elanus` command, with `serve`, `demo` and `settings`. The other subcommands are in `commands`.
 
-Only the shape of the command line lives here: flags become a `Settings`, refusals become one line on standard error
-and an exit code. `elanus serve` has to answer within a second, so nothing here loads what serving does not need; that
-is why the parser is the standard library's.
+This module only turns flags into `Settings`, and errors into one line on standard error plus an exit code. `elanus
+serve` must be ready within a second, so nothing here imports what serving does not need; that is also why it uses
+argparse.
 """
 
 from __future__ import annotations
@@ -48,18 +48,18 @@ FLAGS = (
 )
 
 SERVE = (
-    "Run the whole database: every role, one folder, no other services, on as many cores as there are. Stop it with "
-    "Ctrl-C or SIGTERM: calls under way end, then everything is closed. Settings come from the defaults, the file "
-    "given by --config, ELANUS_* variables and these options, each stronger than the one before."
+    "Run a standalone server: all roles on one data directory, with no other services, using all cores. "
+    "Ctrl-C or SIGTERM stops it after in-flight calls finish. Settings come from the defaults, the "
+    "--config file, ELANUS_* variables and these options, each overriding the previous."
 )
-DEMO = "Start a server, load 7,000 Debian packages, and search them by meaning, with and without filters."
+DEMO = "Start a server, load 7,000 Debian packages, and run semantic searches on them, with and without filters."
 LIST = "List every setting with its default, bounds and environment variable."
 
 Say = Callable[[str], object]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Entry point of the console script; leaves with an exit code. With `arguments` it returns when all is well."""
+    """Run the console script and exit. If `arguments` is given, return on success instead."""
     given = parser().parse_args(arguments)
     keep_direct(os.environ)
     code = 0
@@ -67,7 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         given.action(given)
         sys.stdout.flush()
     except BrokenPipeError:
-        # Whoever read this has enough of it. What is still buffered goes nowhere, without a word at the end.
+        # The reader has closed the pipe. Discard the buffered output, so that exiting prints no error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = EXIT_FAILED
     except ElanusError as error:
@@ -82,17 +82,21 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The whole command line; every option explains itself."""
-    top = argparse.ArgumentParser(prog="elanus", description="Elanus: a vector database that any Milvus client drives.")
+    """Build the parser for the whole command line."""
+    top = argparse.ArgumentParser(
+        prog="elanus", description="Elanus: a vector database that works with any Milvus client."
+    )
     version = f"elanus {elanus.__version__}"
-    top.add_argument("--version", action="version", version=version, help="show the version and leave")
+    top.add_argument("--version", action="version", version=version, help="show the version and exit")
     commands = top.add_subparsers(metavar="COMMAND", required=True)
-    _add_serve(commands.add_parser("serve", help="run the whole database", description=SERVE))
+    _add_serve(commands.add_parser("serve", help="run a standalone server", description=SERVE))
     cluster_args.add(commands)
     migrate_args.add(commands)
     backup_args.add(commands)
     table_args.add(commands)
-    _add_demo(commands.add_parser("demo", help="start a server and search real data by meaning", description=DEMO))
+    _add_demo(
+        commands.add_parser("demo", help="start a server and run semantic searches on real data", description=DEMO)
+    )
     _add_settings(commands.add_parser("settings", help="list every setting", description=LIST))
     return top
 
@@ -103,13 +107,13 @@ def _add_serve(command: argparse.ArgumentParser) -> None:
 
 
 def _add_demo(command: argparse.ArgumentParser) -> None:
-    command.add_argument("words", nargs="*", help="your own search, in words")
-    command.add_argument("--data", metavar="DIR", help="keep the demo's store here (default: a temporary folder)")
+    command.add_argument("words", nargs="*", help="your own search query")
+    command.add_argument("--data", metavar="DIR", help="keep the demo's data here (default: a temporary directory)")
     command.set_defaults(action=lambda given: demonstrate(" ".join(given.words), given.data))
 
 
 def _add_settings(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--markdown", action="store_true", help="as the text of docs/settings.md")
+    command.add_argument("--markdown", action="store_true", help="print the text of docs/settings.md")
     command.set_defaults(action=_list_settings)
 
 

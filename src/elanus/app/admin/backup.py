@@ -1,12 +1,12 @@
-"""`elanus backup`: what a running server, or a folder, holds at one moment, copied to a folder or a bucket.
+"""`elanus backup`: copies a point-in-time state of a running server, or of a data directory, to a directory or bucket.
 
-A place with backups is an object store:
+A backup location is an object store:
 
-    backup/<time>-<token>.moment    what there was (`meta.moments`), written last: before that there is no backup
-    collection/…                    the files that it names, under the names that the store gave them
+    backup/<time>-<token>.moment    the backup manifest (`meta.backup_manifest`), written last to commit the backup
+    collection/…                    the files that it references, under their original keys
 
-Such names are never used twice. So a file that is there is whole, and belongs to every backup that names it: each
-backup copies only what is new since the ones before, and is complete by itself.
+Keys are never reused, so an existing file is complete and is shared by every backup that references it. Each backup is
+incremental, copying only new files, yet can be restored on its own.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectStore
 
 LARGE_BYTES: Final = 64 * MIB
-"""Of larger files one at a time is in memory."""
+"""Only one file above this size is held in memory at a time."""
 TOLD_EVERY_BYTES: Final = 256 * MIB
 
 
 class BackupError(ElanusError):
-    """What was asked for cannot be done; the message says what to do. Nothing was changed."""
+    """A backup or restore request cannot be carried out; the message says what to do. Nothing was changed."""
 
     code = 1100
     action = Action.FIX_REQUEST
@@ -54,20 +54,20 @@ class BackupError(ElanusError):
 
 @dataclass(frozen=True)
 class Backup:
-    """A backup that is there."""
+    """A stored backup: its name and manifest."""
 
     name: str
     moment: Moment
 
     @property
     def time(self) -> str:
-        """When it was taken, for people."""
+        """The backup's time, formatted for display."""
         return datetime.fromtimestamp(physical_ms(self.moment.timestamp) / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 @dataclass(frozen=True)
 class BackupReport:
-    """A backup that was made; `copied_bytes` were not there yet."""
+    """The result of a backup. `copied_files` and `copied_bytes` count what was not already at the target."""
 
     backup: Backup
     bytes: int
@@ -76,7 +76,7 @@ class BackupReport:
 
 
 async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: Say) -> BackupReport:
-    """Take a moment of the server and copy it. CorruptedError names a file that does not arrive as it was written."""
+    """Capture a backup point on the server and copy it. Raises CorruptedError if a file fails its checksum."""
     taken = await server.take_moment()
     try:
         download = _Download(runtime, server, taken.moment_id)
@@ -94,17 +94,17 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
         await download.copy(new, target, say)
         name = backup_name(moment, runtime.random.token())
         await target.put(backup_key(name), data)
-        # Whoever deletes old backups meanwhile deletes files that no backup names, as these were until now.
+        # A concurrent `--keep` may have deleted some of these files while no backup referenced them.
         await download.copy(await missing(), target, say)
     finally:
-        with suppress(ElanusError):  # It ends by itself.
+        with suppress(ElanusError):  # Otherwise it expires.
             await server.end_moment(taken.moment_id)
     whole = sum(file.size_bytes for file in files.values())
     return BackupReport(Backup(name, moment), whole, len(new), size)
 
 
 class _Download:
-    """Files of a moment on their way."""
+    """Downloads the files of a backup point."""
 
     def __init__(self, runtime: Runtime, server: Backups, moment_id: int) -> None:
         self._runtime = runtime
@@ -114,18 +114,18 @@ class _Download:
         self._copied_bytes = 0
 
     async def fetched(self, file: FileRef) -> list[bytes]:
-        """The file in pieces, verified."""
+        """Download and verify a file, and return its chunks."""
         pieces: list[bytes] = []
         for offset in range(0, file.size_bytes, PIECE_BYTES_MAX):
             request = PieceRequest(moment_id=self._moment_id, key=file.key, offset=offset, length=PIECE_BYTES_MAX)
             pieces.append(await self._server.read_piece(request))
         found = sum(map(len, pieces)), await self._runtime.compute.run_io(checksum, pieces)
         if found != (file.size_bytes, file.checksum):
-            raise CorruptedError(f"{file.key} does not arrive as it was written: the server's copy is damaged")
+            raise CorruptedError(f"{file.key} fails its checksum: the server's copy is damaged")
         return pieces
 
     async def copy(self, files: Sequence[FileRef], target: ObjectStore, say: Say) -> None:
-        """Bring all of them."""
+        """Copy the files to `target`, reporting progress."""
         total = self._copied_bytes + sum(file.size_bytes for file in files)
 
         async def bring(file: FileRef) -> None:
@@ -138,23 +138,23 @@ class _Download:
         await side_by_side([partial(bring, file) for file in files])
 
 
-# --- backups that are there -----------------------------------------------------------------------------------------
+# --- stored backups -------------------------------------------------------------------------------------------------
 async def backups_in(source: ObjectStore) -> list[Backup]:
-    """All that are whole, the newest last. CorruptedError, NewerFormatError."""
+    """Return all complete backups, oldest first. Raises CorruptedError or NewerFormatError for an unreadable one."""
     keys = [key for key in await source.list(BACKUPS_PREFIX) if key.endswith(BACKUP_ENDING)]
     return [Backup(parse_backup_key(key), decode_moment(await source.get(key), key)) for key in keys]
 
 
 async def backup_in(source: ObjectStore, name: str) -> Backup:
-    """The newest whose name begins so; BackupError when there is none."""
+    """Return the newest backup whose name starts with `name`. Raises BackupError if there is none."""
     keys = [key for key in await source.list(BACKUPS_PREFIX + name) if key.endswith(BACKUP_ENDING)]
     if not keys:
-        raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups PLACE` lists what is there")
+        raise BackupError(f"there is no backup {name}".strip() + ": `elanus backups PLACE` lists the available ones")
     return Backup(parse_backup_key(keys[-1]), decode_moment(await source.get(keys[-1]), keys[-1]))
 
 
 async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[str]:
-    """Read every file of a backup; the names of those that are missing or damaged."""
+    """Read every file of a backup, and return the keys of those that are missing or damaged."""
     damaged: list[str] = []
 
     async def look(file: FileRef) -> None:
@@ -166,8 +166,8 @@ async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[
 
 
 async def keep_newest(target: ObjectStore, count: int) -> int:
-    """Delete all but the newest `count` backups, and the files that only others named; how many backups went."""
-    there = await target.list(paths.COLLECTIONS_PREFIX)  # first: another backup may become whole meanwhile
+    """Delete all but the newest `count` backups, and the files that those do not use. Return the number deleted."""
+    there = await target.list(paths.COLLECTIONS_PREFIX)  # first, as another backup may complete meanwhile
     backups = await backups_in(target)
     kept = backups[-count:]
     for backup in backups[: len(backups) - len(kept)]:

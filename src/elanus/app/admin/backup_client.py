@@ -1,8 +1,8 @@
-"""The client's half of backups and restores: `Backups` of a server, over HTTP (`wire.backups`).
+"""The HTTP client for a server's backup API (`wire.serving.backup_http`).
 
-A server is named by its URI, or by its folder, which is then served for as long as this process lives (`embedded`).
-Every call may be made again. So a call goes on when the server is started anew or the connection is cut, for as long as
-`PATIENCE_S`.
+A server is identified by its URI, or by its data directory, which is then served for the life of this process
+(`embedded`). Every call is idempotent, so calls are retried for up to `PATIENCE_S` across server restarts and broken
+connections.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ PATIENCE_S: Final = 60.0
 PAUSE_S: Final = 0.2
 PAUSE_S_MAX: Final = 2.0
 SILENCE_S_MAX: Final = 900.0
-"""Taking a moment flushes first what was written."""
+"""Socket timeout. It is long because capturing a backup point flushes first."""
 PORT: Final = 19530
 _ENDED: Final = 200
 _FORBIDDEN: Final = 403
@@ -46,35 +46,37 @@ _TOO_LARGE: Final = 413
 
 
 class PlaceError(ElanusError):
-    """What was given names no server."""
+    """The given address does not identify a usable server."""
 
     code = 1100
     action = Action.FIX_REQUEST
 
 
 class _UnixConnection(HTTPConnection):
-    """To a server that listens on a Unix socket."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: str) -> None:
         super().__init__("localhost", timeout=SILENCE_S_MAX)
         self._path = path
 
     def connect(self) -> None:
-        """Open it."""
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.sock.settimeout(self.timeout)
         self.sock.connect(self._path)
 
 
 def connector(place: str) -> Callable[[], HTTPConnection]:
-    """What opens connections to a server by its URI or folder. PlaceError; InUseError, StorageError of a folder."""
+    """Return a connection factory for a server URI or a data directory.
+
+    Raises PlaceError for an invalid URI, and InUseError or StorageError for an unusable directory.
+    """
     url = urlsplit(place if "://" in place else address(place))
     if url.scheme == "unix":
         return lambda: _UnixConnection(unquote(url.path))
     kinds = {"http": HTTPConnection, "tcp": HTTPConnection, "https": HTTPSConnection}
     host, port = _host_and_port(url)
     if url.scheme not in kinds or not host:
-        raise PlaceError(f"{place}: a server is http://HOST:PORT or https://HOST:PORT, or a folder with its store")
+        raise PlaceError(f"{place}: give a server as http://HOST:PORT or https://HOST:PORT, or give a data directory")
     return lambda: kinds[url.scheme](host, port, timeout=SILENCE_S_MAX)
 
 
@@ -86,10 +88,10 @@ def _host_and_port(url: SplitResult) -> tuple[str, int]:
 
 
 class ServedBackups:
-    """Implements `backup_contracts.Backups`."""
+    """Implements `nodes.protocols.backup.Backups` over HTTP."""
 
     def __init__(self, runtime: Runtime, place: str, token: str) -> None:
-        """`token`: `USER:PASSWORD`; empty where nobody asks."""
+        """`token` is `USER:PASSWORD`, or empty for a server without authentication."""
         self._runtime = runtime
         self._place = place
         self._connect = connector(place)
@@ -130,7 +132,7 @@ class ServedBackups:
 
     # --- calls ------------------------------------------------------------------------------------------------------
     async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
-        """The answer. Errors of the call; UnavailableError when no server answers for `PATIENCE_S`."""
+        """Make a call, retrying transient errors. Raises UnavailableError if no server responds for `PATIENCE_S`."""
         clock, body = self._runtime.clock, msgspec.msgpack.encode(argument)
         pauses = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX)
         end_s = clock.monotonic_s() + PATIENCE_S
@@ -143,7 +145,7 @@ class ServedBackups:
             await clock.sleep(pauses.next_s())
 
     def _ask(self, name: str, body: bytes) -> bytes:
-        """One attempt; blocks."""
+        """Make one blocking attempt."""
         try:
             connection = self._idle.pop()
         except IndexError:
@@ -161,10 +163,12 @@ class ServedBackups:
         if status in (REFUSED, _FORBIDDEN) and response.getheader("content-type") == "application/msgpack":
             raise decode_error(data)
         if status == _TOO_LARGE:
-            raise PlaceError(f"{len(body)} bytes are too much for one request: restore fewer collections at once")
-        raise PlaceError(f"{self._place} offers no backups (status {status}): it is no Elanus server, or an older one")
+            raise PlaceError(f"{len(body)} bytes is too large for one request: restore fewer collections at once")
+        raise PlaceError(
+            f"{self._place} offers no backups (status {status}): it is not an Elanus server, or it is too old"
+        )
 
     def close(self) -> None:
-        """Close what is open."""
+        """Close the pooled connections."""
         while self._idle:
             self._idle.pop().close()

@@ -1,4 +1,4 @@
-"""The catalog to be, while `elanus rebuild` makes it: a snapshot, and what the log tells of definitions since."""
+"""The catalog that `elanus rebuild` reconstructs: a checkpoint plus the DDL replayed from the WAL."""
 
 from __future__ import annotations
 
@@ -38,15 +38,18 @@ from elanus.model.wal_records import ChangeKind, ChangeRecord, Definition, Defin
 from elanus.objects import paths
 
 NODE_IDS_AHEAD: Final = 1_000_000
-"""More processes than were ever started after a snapshot."""
+"""More than the number of processes that can have started since a checkpoint."""
 
 R = TypeVar("R", bound=CatalogRecord)
 
 
 @dataclass
 class Draft:
-    """Keys and values of the snapshot `name`, and what was learned since. `lost`: what is known to be missing, for
-    people. `dropped_partitions`: by collection, those that the snapshot still has."""
+    """The keys and values of checkpoint `name`, with later changes applied.
+
+    `lost` describes what is known to be missing, for display. `dropped_partitions` holds, by collection, the partitions
+    dropped since the checkpoint.
+    """
 
     values: dict[str, bytes]
     name: str
@@ -59,28 +62,28 @@ class Draft:
     _definitions: dict[int, Definition] = field(default_factory=dict)
 
     def get(self, kind: type[R], key: str) -> R | None:
-        """The record under a key."""
+        """Return the record under a key, or None."""
         value = self.values.get(key)
         return None if value is None else decode(kind, value, f"{self.name}, {key}")
 
     def put(self, record: CatalogRecord) -> None:
-        """Store a record in place of what is there."""
+        """Store a record, replacing any with the same key."""
         self.values[record.key] = encode(record)
 
     def pchannels(self) -> list[str]:
-        """Names of all channels."""
+        """Return the sorted names of all pchannels."""
         return sorted(
             {key.removeprefix(PCHANNELS).partition("/")[0] for key in self.values if key.startswith(PCHANNELS)}
         )
 
     def collections(self) -> list[Collection]:
-        """All collections, those that are going included."""
+        """Return all collections, including those being dropped."""
         found = (self.get(Collection, key) for key in list(self.values) if key.startswith(COLLECTIONS))
         return [one for one in found if one is not None]
 
-    # --- what the log tells -----------------------------------------------------------------------------------------
+    # --- WAL replay -------------------------------------------------------------------------------------------------
     def saw(self, record: Record) -> None:
-        """A record of the log."""
+        """Collect a WAL record for `take_changes`, and track the highest ids and timestamps."""
         self.records += 1
         self.timestamp_max = max(self.timestamp_max, record.timestamp)
         if isinstance(record, DefinitionRecord):
@@ -91,8 +94,10 @@ class Draft:
             self._changes[record.change.intent_id] = record.change
 
     def take_changes(self, newest: int | None = None) -> None:
-        """Bring the catalog to the `newest` definition, or to the last that the log tells. The next coordinator carries
-        on what shards were told of, and no definition has ended."""
+        """Replay DDL up to number `newest`, by default the last one in the WAL.
+
+        Intents that reached the shards but never committed are restored, for the next coordinator to complete.
+        """
         known = self.get(LastDefinition, LAST_DEFINITION)
         since = 0 if known is None else known.number
         committed = self._committed(since, max(self._definitions, default=0) if newest is None else newest)
@@ -115,13 +120,16 @@ class Draft:
             self.put(LastDefinition(number=last))
 
     def _committed(self, since: int, newest: int) -> list[Definition]:
-        """The definitions after `since`, oldest first. Each names the one before it that was committed; what none names
-        was not. Of the newest nobody knows, and either is right."""
+        """Return the committed DDL records after `since`, oldest first.
+
+        Each record names its committed predecessor, so records outside that chain never committed. The newest one's
+        outcome is unknown, and either is correct.
+        """
         found, number = [], newest
         while number > since:
             definition = self._definitions.get(number)
             if definition is None:
-                self.lost.append(f"definition {number}: its channel was with a node of an older release")
+                self.lost.append(f"DDL operation {number}: its channel was owned by a node of an older release")
                 number = max((one for one in self._definitions if one < number), default=0)
                 continue
             found.append(definition)
@@ -137,7 +145,7 @@ class Draft:
             self.values[key] = value
 
     def _change(self, collection: Collection) -> None:
-        """Store a collection in place of what it was, and note which partitions went."""
+        """Replace a collection's record, and note which partitions were dropped."""
         old, kept = self.get(Collection, collection.key), {one.partition_id for one in collection.partitions}
         if old is not None:
             gone = {one.partition_id for one in old.partitions} - kept
@@ -145,7 +153,7 @@ class Draft:
         self.put(collection)
 
     def _take(self, change: ShardChange, collection: Collection | None) -> None:
-        """What a shard was told before definitions stood in the log: names and properties are not in it."""
+        """Apply a shard change from a release that did not log DDL. Such records lack names and properties."""
         number, name = change.collection_id, "" if change.schema is None else change.schema.name
         if collection is None:
             told = f"collection {number} ({name}) was created after the snapshot: its files are kept, and not served"
@@ -179,9 +187,12 @@ class Draft:
                 collection = msgspec.structs.replace(collection, schema=change.schema)
         self._change(msgspec.structs.replace(collection, partitions=partitions))
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- finishing --------------------------------------------------------------------------------------------------
     def drop(self, collection: Collection) -> None:
-        """As the definition does it: hidden and without commits; the next coordinator takes the files away."""
+        """Mark a collection as dropped, as DDL does: hidden and closed to commits.
+
+        The next leader deletes its files.
+        """
         self.values.pop(load_key(collection.collection_id), None)
         self.put(msgspec.structs.replace(collection, state=CollectionState.DROPPING))
         for vchannel in collection.vchannels:
@@ -190,7 +201,7 @@ class Draft:
                 self.put(msgspec.structs.replace(pointer, dropped=True))
 
     def raise_bounds(self, now: int, names: Iterable[str]) -> None:
-        """Let ids and timestamps go on above everything that was ever given out."""
+        """Raise the id and timestamp bounds above everything that was ever allocated."""
         rights = (paths.right_of(paths.token_of(name) or "") for name in names)
         leads = [
             right.number for right in rights if right is not None and right.committer is paths.Committer.COORDINATOR

@@ -1,18 +1,19 @@
-"""`elanus move-log`: the log of a stopped cluster goes to another kind of log, or to other brokers.
+"""`elanus move-log`: migrates a stopped cluster's WAL to another backend or other brokers.
 
-The metadata store says where the cluster's log is, and which channels a move has taken elsewhere (`LogRecord`). One
-channel after another is moved, so that each has one living log at any time:
+The meta store records where the cluster's WAL is, and which channels have already been moved (`LogRecord`). Channels
+move one at a time, so each has exactly one live WAL at any time:
 
-1. Nothing runs, and no definition is unfinished. The new log was never used, or is known to be this cluster's.
-2. The old log is opened under a new term, which fences whoever may still write. What committed manifests do not cover
-   is appended to the new log, in the same batches, and read back.
-3. One transaction lets the channel's replay begin in the new log, unless somebody was given the channel meanwhile.
+1. Check that nothing is running, no DDL is unfinished, and the new WAL is unused or known to be this cluster's.
+2. Open the old WAL under a new term, which fences any remaining writer. Append the records that committed manifests do
+   not cover to the new WAL, in the same batches, and read them back.
+3. Commit one transaction that moves the channel's replay position to the new WAL, unless the channel was assigned
+   meanwhile.
 
-From then on the old log refuses to open: replay begins in a term that it does not know. Records get new positions,
-above all others, and keep their timestamps.
+From then on the old WAL refuses to open, because replay starts in a term that it does not know. Records get new
+positions, above all earlier ones, and keep their timestamps.
 
-Killed anywhere, the same command goes on; a channel that was moved is not moved again. While some are here and some
-there, no process of the cluster starts. The command with the two logs exchanged takes them back.
+If interrupted, the same command resumes and skips the channels already moved. No cluster process starts while the
+channels are split between two WALs. Swapping the two URLs moves them back.
 """
 
 from __future__ import annotations
@@ -51,12 +52,12 @@ from elanus.wal.records import decode_record
 
 IN_FLIGHT_BYTES: Final = 16 * MIB
 IN_FLIGHT_BATCHES: Final = 256
-"""So much is sent to the new log before an answer is awaited."""
+"""Appends are pipelined up to these limits before their results are awaited."""
 
 
 @dataclass(frozen=True)
 class LogPlace:
-    """A log, and the URL that names it."""
+    """A WAL and its URL."""
 
     url: str
     log: SharedLog
@@ -64,29 +65,28 @@ class LogPlace:
 
 @dataclass
 class Copied:
-    """What of a channel's log was copied, or read back."""
+    """Counts and a digest of the records copied from a channel's WAL, or read back."""
 
     records: int = 0
     bytes: int = 0
     timestamp_max: int = 0
-    """Of all records that were read, copied or not."""
+    """The highest timestamp of all records read, whether or not they were copied."""
     _digest: hashlib.blake2b = field(default_factory=hashlib.blake2b)
 
     def add(self, data: memoryview) -> None:
-        """One record more."""
         self.records += 1
         self.bytes += len(data)
         self._digest.update(len(data).to_bytes(8, "little"))
         self._digest.update(data)
 
     def is_same(self, other: Copied) -> bool:
-        """Whether both are the same records in the same order."""
+        """Return whether both saw the same records in the same order."""
         return self._digest.digest() == other._digest.digest()
 
 
 @dataclass(frozen=True)
 class LogMoved:
-    """What was moved just now; nothing where all had been before."""
+    """What this run moved; all zero if everything had been moved before."""
 
     channels: int
     records: int
@@ -94,7 +94,7 @@ class LogMoved:
 
 
 async def move_log(settings: Settings, environment: Mapping[str, str], target_url: str, say: Say) -> LogMoved:
-    """Move the log from `cluster.wal` to the URL. TransferError, StoreUrlError, …"""
+    """Move the WAL from `cluster.wal` to `target_url`. Raises TransferError or StoreUrlError, among others."""
     host, cluster = Host(settings), settings.cluster
     try:
         objects = await open_objects(host.runtime, cluster.store, environment)
@@ -113,7 +113,7 @@ async def move_log(settings: Settings, environment: Mapping[str, str], target_ur
 async def move_channels(
     runtime: Runtime, meta: MetaStore, objects: ObjectStore, places: tuple[LogPlace, LogPlace], say: Say
 ) -> LogMoved:
-    """Move the log from the first place to the second, as the module's head says."""
+    """Move every channel's WAL from the first location to the second."""
     source, target = places
     if source.url == target.url:
         raise TransferError(f"{source.url} is named twice")
@@ -121,7 +121,7 @@ async def move_channels(
     names = await channel_names(meta)
     if not names:
         raise TransferError("the cluster has no log yet: start it with the one that you want")
-    await _write_snapshot(runtime, meta, objects)  # Definitions stay behind in the old log.
+    await _write_snapshot(runtime, meta, objects)  # DDL records are not copied to the new WAL.
     moving = _Moving(meta, source, target, names)
     await moving.agree()
     moved = [await moving.move(name, say) for name in names if moving.is_due(name)]
@@ -130,7 +130,7 @@ async def move_channels(
 
 
 class _Moving:
-    """A move under way."""
+    """The state of a running WAL migration."""
 
     def __init__(self, meta: MetaStore, source: LogPlace, target: LogPlace, names: list[str]) -> None:
         self._meta = meta
@@ -141,7 +141,7 @@ class _Moving:
 
     @property
     def _record(self) -> LogRecord:
-        """A cluster that never said where its log is has one, and it is for the source to prove."""
+        """The stored record. If the cluster has none, the source is assumed, and `agree` verifies it."""
         url = self._source.url
         return LogRecord(url=url, known=(url,)) if self._stored is None else self._stored.record
 
@@ -149,12 +149,11 @@ class _Moving:
         return self._record.elsewhere.get(name, self._record.url)
 
     def is_due(self, name: str) -> bool:
-        """Whether the channel's log is still to be moved."""
+        """Return whether the channel's WAL still has to be moved."""
         return self._place(name) != self._target.url
 
     async def agree(self) -> None:
-        """See that the source is the cluster's log and that the target may become it, and note that it may be written
-        to. TransferError."""
+        """Verify the source and the target, and record the target as this cluster's. Raises TransferError."""
         self._stored = await fetch(self._meta, LogRecord, LOG)
         for name in filter(self.is_due, self._names):
             if not same_log(self._place(name), self._source.url):
@@ -172,13 +171,13 @@ class _Moving:
         self._stored = await fetch(self._meta, LogRecord, LOG)
 
     async def move(self, name: str, say: Say) -> Copied:
-        """Move one channel's log. FencedError when the cluster was started meanwhile."""
+        """Move one channel's WAL. Raises FencedError if the cluster was started meanwhile."""
         meta, source, target = self._meta, self._source.log, self._target.log
         channel, confirm = await take_term(meta, name)
         replay_from = channel.replay_from.record
         old = await source.open(name, channel.owner.record.term, replay_from.position, confirm)
         extent = await target.extent(name)
-        # A term of its own lies below the records, so that replay can begin in the new log and before them all.
+        # Open an empty term below the records, so that replay can start in the new WAL before all of them.
         channel, confirm = await take_term(meta, name, above=extent.term)
         begins = Position(channel.owner.record.term, 0)
         await (await target.open(name, begins.term, extent.begins, confirm)).close()
@@ -200,7 +199,7 @@ class _Moving:
         return copied
 
     def _record_after(self, name: str) -> LogRecord:
-        """The record when this channel's log is at the target, too."""
+        """Return the record with this channel moved to the target."""
         places = {one: self._place(one) for one in self._names} | {name: self._target.url}
         url = self._target.url if set(places.values()) == {self._target.url} else self._record.url
         elsewhere = {one: place for one, place in places.items() if place != url}
@@ -210,7 +209,7 @@ class _Moving:
 async def _copy(
     records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], writer: LogWriter
 ) -> Copied:
-    """Append what is not covered, batch by batch."""
+    """Append the records that no manifest covers, batch by batch."""
     copied = Copied()
     waiting: list[list[memoryview]] = []
     waiting_bytes = 0
@@ -228,8 +227,10 @@ async def _copy(
 async def _batches(
     records: AsyncIterator[tuple[Position, memoryview]], covered: Mapping[str, Position], copied: Copied
 ) -> AsyncGenerator[list[memoryview], None]:
-    """The records that are not covered by their shard's manifest, as they were appended together. Those of shards that
-    the catalog does not know are nobody's: no definition is unfinished."""
+    """Yield the records that their shard's manifest does not cover, in their original batches.
+
+    Records of shards unknown to the catalog are skipped, which is safe because no DDL is unfinished.
+    """
     batch: list[memoryview] = []
     number = (0, 0)
     async for position, data in records:
@@ -249,7 +250,7 @@ async def _batches(
 
 
 async def _write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
-    """What `elanus rebuild` would begin with has to know of the move."""
+    """Write a catalog checkpoint, so that `elanus rebuild` starts from one that reflects the move."""
     stored = await fetch(meta, IdBound, ID_BOUND)
     number = 0 if stored is None else stored.record.value
     await run(meta, create_or_replace(stored, IdBound(value=number + 1)))

@@ -1,7 +1,7 @@
-"""`elanus promote` and `elanus demote`: a folder's store becomes a cluster's, a stopped cluster's a folder's.
+"""`elanus promote` and `elanus demote`: migrate a data directory to a cluster, and a stopped cluster to a directory.
 
-A folder is first served once, by nobody's leave but this process's, so that everything in its log becomes files.
-A cluster is flushed by its users and stopped; what is not flushed is counted and refused. See `transfer` for the move.
+A data directory is first served privately by this process, to flush its WAL. A cluster must be flushed and stopped by
+its operator; unflushed records are counted and the move is refused. See `store_migration` for the move itself.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ POLL_S: Final = 0.05
 
 
 async def promote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
-    """Move the store of `storage.data` to `cluster.meta` and `cluster.store`. InUseError, TransferError, …"""
+    """Move `storage.data` to `cluster.meta` and `cluster.store`. Raises InUseError or TransferError, among others."""
     folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served
     check_folder(folder)
     if not os.path.exists(f"{folder}/{META_NAME}"):  # noqa: ASYNC240
@@ -42,7 +42,7 @@ async def promote(settings: Settings, environment: Mapping[str, str], say: Say) 
 
 
 async def demote(settings: Settings, environment: Mapping[str, str], say: Say) -> TransferReport:
-    """Move the stopped cluster of `cluster.meta` and `cluster.store` to the folder `storage.data`."""
+    """Move the stopped cluster at `cluster.meta` and `cluster.store` to the directory `storage.data`."""
     folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served
     return await _move(settings, folder, environment, say, up=False)
 
@@ -76,7 +76,7 @@ async def _local(host: Host, folder: str, lock: FolderLock) -> Stores:
 
 
 async def _was_moved(settings: Settings, folder: str) -> bool:
-    """Whether an earlier promotion got so far that the folder starts no more."""
+    """Return whether an earlier promotion has already marked the directory as moved."""
     host = Host(settings)
     lock = FolderLock.acquire(folder)
     try:
@@ -90,7 +90,7 @@ async def _was_moved(settings: Settings, folder: str) -> bool:
 
 
 async def _flush(settings: Settings) -> None:
-    """Serve the folder to nobody until every shard's files cover its log."""
+    """Run a private server on the directory until every shard is flushed."""
     server_settings = msgspec.structs.replace(settings.server, host="127.0.0.1", port=0, unix_path="")
     server = await Standalone.start(msgspec.structs.replace(settings, server=server_settings))
     try:

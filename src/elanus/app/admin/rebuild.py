@@ -1,23 +1,23 @@
-"""`elanus rebuild`: a cluster's metadata store that was lost is made again from what its object store holds.
+"""`elanus rebuild`: reconstructs a cluster's lost meta store from its object store.
 
-What there is: the newest snapshot of the catalog (`nodes.coordinator.snapshots`); the log, which has every definition
-since (`nodes.coordinator.definition_log`); the manifests of every shard. The snapshot's counters and pointers are old.
-In this order:
+The inputs are the newest catalog checkpoint (`nodes.coordinator.metadata.catalog_checkpoints`), the WAL with all DDL
+since then (`nodes.coordinator.metadata.ddl_log`), and every shard's manifests. The checkpoint's counters and manifest
+pointers are stale. The steps are:
 
-1. Nothing runs, and the metadata store holds no complete catalog.
-2. Every log is opened under a term above all that it names, which fences whoever may still write, and is read from
-   where it was last truncated: all below is covered by manifests that were committed, and by the snapshot. The catalog
-   is brought to the last definition (`draft`).
-3. Every shard gets the newest of its manifests whose files are all there. That one may never have been committed. But
-   it was built on the last one that was, and its writer could have committed it a moment later: what it says is true,
-   and the log still holds what its predecessor did not cover. Of several that followed one manifest, any is as true.
-   What it has of partitions that were dropped is taken out.
-4. Ids and timestamps go on above the clock, from which the first of them were drawn and which they never outrun, and
-   above every name and record.
-5. The cluster gets a new id, so that nothing starts on the old metadata store, should it come back.
+1. Check that nothing is running and that the meta store has no complete catalog.
+2. Open every WAL under a term above all that it contains, which fences any remaining writer, and read it from its
+   truncation point. Everything below is covered by committed manifests and the checkpoint. Replay the DDL onto the
+   catalog (`catalog_replay`).
+3. Point each shard at its newest manifest whose files all exist. It may never have been committed. But it was built on
+   the last committed one, and its writer could have committed it a moment later, so its contents are valid, and the WAL
+   still holds what its predecessor did not cover. Several successors of one manifest are equally valid. Remove dropped
+   partitions from it.
+4. Raise ids and timestamps above the clock, from which they were first derived and which they never outrun, and above
+   every file name and record.
+5. Give the cluster a new id, so that nothing starts on the old meta store if it comes back.
 
-Rows and definitions are as they were. One that nobody was told of may be there or not. What is known to be lost, as
-nodes of older releases log no definitions, is told.
+All rows and DDL are recovered; an unacknowledged operation may or may not be. Known losses are reported, since nodes of
+older releases do not log DDL.
 """
 
 from __future__ import annotations
@@ -65,12 +65,12 @@ from elanus.wal.log import SharedLog
 from elanus.wal.records import decode_record
 
 TERMS_TRIED_MAX: Final = 64
-"""Terms whose opener died before it left anything but a fence."""
+"""Terms to skip whose opener crashed after writing only a fence."""
 
 
 @dataclass(frozen=True)
 class Rebuilt:
-    """What was made. `lost`: what is known to be missing, for people."""
+    """The result of a rebuild. `lost` describes what is known to be missing, for display."""
 
     cluster_id: str
     snapshot: str
@@ -80,7 +80,7 @@ class Rebuilt:
 
 
 async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) -> Rebuilt:
-    """Make `cluster.meta` again from `cluster.store`. TransferError; CorruptedError naming what is damaged."""
+    """Rebuild `cluster.meta` from `cluster.store`. Raises TransferError, or CorruptedError naming what is damaged."""
     host, cluster = Host(settings), settings.cluster
     try:
         objects = await open_objects(host.runtime, cluster.store, environment)
@@ -97,7 +97,7 @@ async def rebuild(settings: Settings, environment: Mapping[str, str], say: Say) 
 async def rebuild_meta(
     runtime: Runtime, meta: MetaStore, objects: ObjectStore, log: SharedLog, say: Say, *, log_url: str = ""
 ) -> Rebuilt:
-    """As the module's head says. `log_url` names the log, to be compared with what the snapshot says."""
+    """Rebuild `meta` from the object store and the WAL. `log_url` is checked against the checkpoint."""
     await _check_lost(meta)
     name, values = await _newest_snapshot(objects)
     say(f"catalog as of {name}")
@@ -105,7 +105,7 @@ async def rebuild_meta(
     draft = Draft({key: value for key, value in values.items() if key not in (CLUSTER, ELECTION)}, name)
     kept = draft.get(LogRecord, LOG)
     if kept is not None and log_url and not same_log(kept.url, log_url):
-        raise TransferError(f"the cluster's log was on {kept.url}, not on {log_url}: name it by --wal")
+        raise TransferError(f"the cluster's log was on {kept.url}, not on {log_url}: pass it with --wal")
     names = await objects.list("")
     for pchannel in draft.pchannels():
         await _read_log(log, pchannel, draft)
@@ -128,7 +128,7 @@ async def _check_lost(meta: MetaStore) -> None:
 
 
 async def _newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]:
-    """The newest that can be read."""
+    """Return the name and contents of the newest readable checkpoint."""
     damaged = ""
     for name in sorted(await objects.list(paths.CATALOG_PREFIX), reverse=True):
         try:
@@ -139,7 +139,7 @@ async def _newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]
 
 
 async def _new_id(runtime: Runtime, objects: ObjectStore, old_id: str) -> str:
-    """A new id for the cluster, or the one that an earlier attempt gave it. Its record here is gone afterwards."""
+    """Return a new cluster id, or the one from an earlier attempt. The old id's object is deleted."""
     try:
         kept = (await objects.get(paths.CLUSTER)).decode()
     except ObjectNotFoundError:
@@ -150,9 +150,9 @@ async def _new_id(runtime: Runtime, objects: ObjectStore, old_id: str) -> str:
     return runtime.random.token()
 
 
-# --- the logs -------------------------------------------------------------------------------------------------------
+# --- the WAL --------------------------------------------------------------------------------------------------------
 async def _read_log(log: SharedLog, pchannel: str, draft: Draft) -> None:
-    """Take the log over and read it; the draft gets its records, its term and where replay starts."""
+    """Fence and read a channel's WAL, adding its records, term and replay position to the draft."""
     known = draft.get(ReplayFrom, replay_key(pchannel)) or ReplayFrom(name=pchannel)
     term, begins = await log.extent(pchannel)
     replay_from = max(known.position, begins)
@@ -164,7 +164,7 @@ async def _read_log(log: SharedLog, pchannel: str, draft: Draft) -> None:
         except FencedError:
             continue
     else:
-        raise TransferError(f"{pchannel}: its log is being opened again and again: stop every process of the cluster")
+        raise TransferError(f"{pchannel}: another process keeps reopening its WAL: stop every process of the cluster")
     async for _, data in log.read(pchannel, replay_from):
         record = decode_record(data)
         draft.saw(record)
@@ -174,12 +174,12 @@ async def _read_log(log: SharedLog, pchannel: str, draft: Draft) -> None:
 
 
 async def _confirmed() -> None:
-    """The confirmation of a term: there is no metadata store in which it could be another's."""
+    """Confirm a term trivially: there is no meta store in which another node could hold it."""
 
 
 # --- the shards -----------------------------------------------------------------------------------------------------
 async def _place_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[str], draft: Draft) -> int:
-    """A pointer for each shard; how many. CorruptedError."""
+    """Add a manifest pointer for each shard and return their count. Raises CorruptedError."""
     there = set(names)
     candidates: dict[str, dict[int, list[str]]] = {}
     for name in names:
@@ -219,7 +219,7 @@ async def _place_shards(runtime: Runtime, objects: ObjectStore, names: Sequence[
 async def _newest_manifest(
     objects: ObjectStore, vchannel: str, versions: Mapping[int, Sequence[str]], there: set[str]
 ) -> tuple[Manifest, FileRef]:
-    """The shard's newest whole manifest."""
+    """Return the shard's newest manifest whose files all exist."""
     for version in sorted(versions, reverse=True):
         found = [await _read_manifest(objects, name) for name in versions[version]]
         whole = [(manifest, file) for manifest, file in found if {one.key for one in manifest.files} <= there]
@@ -229,14 +229,14 @@ async def _newest_manifest(
 
 
 def newest_first(manifest: Manifest) -> tuple[int, int, Position, str]:
-    """Of manifests that followed the same one, what prefers the farthest."""
+    """Return a sort key that ranks sibling manifests by how far they have advanced."""
     return len(manifest.dropped_partitions), manifest.intent_id, manifest.flushed_through, manifest.token
 
 
 async def _write_without(
     runtime: Runtime, objects: ObjectStore, manifest: Manifest, partition_ids: set[int], draft: Draft
 ) -> tuple[Manifest, FileRef]:
-    """The next manifest, after the drop of these partitions: it was defined, and its own manifest may be missing."""
+    """Write a successor manifest without these partitions, whose drop was logged but whose manifest may be missing."""
     channel = draft.get(Pchannel, owner_key(pchannel_of(manifest.vchannel)))
     assert channel is not None
     token = paths.owner_of_term(channel.term).token(runtime.random.token())

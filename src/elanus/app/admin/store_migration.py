@@ -1,17 +1,18 @@
-"""Moving a stopped store to other stores by copying files and writing metadata: promotion to a cluster, and back.
+"""Migrates a stopped store by copying its files and metadata: promotion to a cluster, and demotion.
 
-Order, so that there is never more than one living store and an interruption loses nothing:
+The order ensures that at most one store is live and that an interruption loses nothing:
 
-1. Every log of the source is taken over under a new term, which fences whoever may still write, and read: each record
-   must be covered by its shard's committed manifest. Else the source is not flushed, and nothing is moved.
-2. The target is empty, or holds an unfinished transfer of this very source (the object `transfer` says so, with the new
-   cluster id). Every file that a manifest names is copied and read back, against the checksum in the manifest.
-3. The target's logs are begun under a higher term, above every position of the source.
-4. The source is marked: from here on it starts nowhere.
-5. The catalog is written, the cluster's own record last: without it nothing starts on the target. Terms, ids and
-   timestamps go on above the source's.
+1. Open every source WAL under a new term, which fences any remaining writer, and read it. Each record must be covered
+   by its shard's committed manifest; otherwise the source is not flushed and nothing is moved.
+2. Check that the target is empty, or holds an unfinished transfer from this source (the `transfer` object records that,
+   with the new cluster id). Copy every file that a manifest references, and read it back against the manifest's
+   checksum.
+3. Start the target's WALs under a higher term, above every position of the source.
+4. Mark the source as moved, so that it can no longer start.
+5. Write the catalog, with the cluster record last, because nothing starts on the target without it. Terms, ids and
+   timestamps continue above the source's.
 
-Killed anywhere, the same command goes on where it stopped: files that are there and whole are not copied again.
+If interrupted, the same command resumes and skips files that are already complete.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ Say = Callable[[str], object]
 
 
 class TransferError(ElanusError):
-    """The source or the target is not in a state to be moved; the message says what to do. Nothing is lost."""
+    """The source or the target is in the wrong state for a move; the message says what to do. Nothing is lost."""
 
     code = 5
     action = Action.FIX_REQUEST
@@ -83,7 +84,7 @@ class TransferError(ElanusError):
 
 @dataclass(frozen=True)
 class Stores:
-    """One side. `name` is what people call it; `log_url` names the log of a cluster."""
+    """The stores on one side of a transfer. `name` is for display; `log_url` is a cluster's WAL URL."""
 
     name: str
     meta: MetaStore
@@ -93,7 +94,7 @@ class Stores:
 
 
 class TransferMark(msgspec.Struct, frozen=True):
-    """What the object `transfer` of an unfinished target says."""
+    """The contents of the `transfer` object in an unfinished target."""
 
     source_id: str
     cluster_id: str
@@ -101,7 +102,7 @@ class TransferMark(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class TransferReport:
-    """What was moved; `copied` files of all `files` were not there yet."""
+    """The result of a transfer. `copied` counts the `files` that were not already at the target."""
 
     cluster_id: str
     files: int
@@ -110,7 +111,7 @@ class TransferReport:
 
 
 async def transfer(runtime: Runtime, source: Stores, target: Stores, say: Say) -> TransferReport:
-    """Move the source to the target as the module's head says. TransferError; CorruptedError naming a file."""
+    """Move the source to the target. Raises TransferError, or CorruptedError naming a file."""
     cluster = await fetch(source.meta, Cluster, CLUSTER)
     if cluster is None:
         raise TransferError(f"{source.name} holds no store")
@@ -129,23 +130,23 @@ async def transfer(runtime: Runtime, source: Stores, target: Stores, say: Say) -
 
 
 async def _confirmed() -> None:
-    """The confirmation of a term that nobody else can draw: the target's meta store names no owner yet."""
+    """Confirm a term trivially: the target's meta store has no channel owners yet."""
 
 
 # --- the source -----------------------------------------------------------------------------------------------------
 async def check_stopped(meta: MetaStore, name: str) -> None:
-    """TransferError if something runs, or a definition is unfinished."""
+    """Raise TransferError if a process is running or a DDL operation is unfinished."""
     alive = [item.key for item in await meta.range(NODES)] + [
         item.key for item in await meta.range(ELECTION) if item.lease != NO_LEASE
     ]
     if alive:
         raise TransferError(f"{name} is running ({len(alive)} processes hold leases): stop it first")
     if await fetch_all(meta, Intent, INTENTS):
-        raise TransferError(f"{name} has unfinished definitions: start it once, then stop it")
+        raise TransferError(f"{name} has unfinished DDL operations: start it once, then stop it")
 
 
 async def covered_positions(meta: MetaStore) -> dict[str, Position]:
-    """Through which record the committed manifest covers the log, for each shard that is not dropped."""
+    """Return the WAL position that each live shard's committed manifest covers."""
     return {
         stored.record.vchannel: stored.record.flushed_through
         for stored in await fetch_all(meta, ShardPointer, SHARDS)
@@ -154,19 +155,19 @@ async def covered_positions(meta: MetaStore) -> dict[str, Position]:
 
 
 async def channel_names(meta: MetaStore) -> list[str]:
-    """Of all pchannels, sorted."""
+    """Return the sorted names of all pchannels."""
     return sorted({item.key.removeprefix(PCHANNELS).partition("/")[0] for item in await meta.range(PCHANNELS)})
 
 
 async def check_free(log: SharedLog, url: str, channels: Iterable[str]) -> None:
-    """TransferError if the log was ever used, be it by others."""
+    """Raise TransferError if the WAL was ever used, by any cluster."""
     for name in channels:
         if (await log.extent(name)).term:
-            raise TransferError(f"{url} holds a log already ({name}): name a place that is free")
+            raise TransferError(f"{url} holds a log already ({name}): choose an unused location")
 
 
 async def take_term(meta: MetaStore, name: str, above: int = 0) -> tuple[ChannelRecords, Confirm]:
-    """Give the channel to nobody, under a new term above all others and `above`; with what confirms that term."""
+    """Unassign the channel under a new term above `above`. Return its records and a callback that confirms the term."""
     while True:
         record = await fetch_channel(meta, name)
         assert record is not None
@@ -184,7 +185,7 @@ async def take_term(meta: MetaStore, name: str, above: int = 0) -> tuple[Channel
 
 
 async def _take_over(source: Stores, name: str, covered: Mapping[str, Position]) -> int:
-    """Take over the channel's log; the term. TransferError unless all is flushed."""
+    """Fence the channel's WAL and return the new term. Raises TransferError if it has unflushed records."""
     channel, confirm = await take_term(source.meta, name)
     term, replay_from = channel.owner.record.term, channel.replay_from.record.position
     writer = await source.log.open(name, term, replay_from, confirm)
@@ -199,7 +200,7 @@ async def _take_over(source: Stores, name: str, covered: Mapping[str, Position])
 
 
 async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
-    """Every file that a committed manifest, or the one before it, names; manifests themselves included."""
+    """Return the committed manifests, their predecessors, and every file that they reference."""
     found: dict[str, FileRef] = {}
     for stored in await fetch_all(source.meta, ShardPointer, SHARDS):
         for file in (stored.record.file, stored.record.previous):
@@ -211,7 +212,7 @@ async def _named_files(runtime: Runtime, source: Stores) -> list[FileRef]:
 
 
 async def _close_source(source: Stores, target: str, cluster_id: str) -> None:
-    """Let the source start nowhere again."""
+    """Mark the source as moved, so that it can never start again."""
     record = Promoted(target=target, cluster_id=cluster_id)
     await source.meta.transact((), (Put(record.key, encode(record)),))
 
@@ -220,7 +221,7 @@ async def _close_source(source: Stores, target: str, cluster_id: str) -> None:
 async def _begin(
     runtime: Runtime, source: Stores, target: Stores, source_id: str, channels: Sequence[str]
 ) -> TransferMark:
-    """The mark of this transfer, new or found. TransferError when the target holds anything else."""
+    """Create or resume this transfer's marker. Raises TransferError if the target holds anything else."""
     try:
         mark = msgspec.json.decode(await target.objects.get(paths.TRANSFER), type=TransferMark)
     except ObjectNotFoundError:
@@ -238,7 +239,7 @@ async def _begin(
 
 
 async def _copy_all(runtime: Runtime, source: Stores, target: Stores, files: Sequence[FileRef], say: Say) -> int:
-    """Copy what is not there; how many files that were."""
+    """Copy the missing files and return how many were copied."""
     copied = 0
     for start in range(0, len(files), FILES_AT_ONCE):
         some = files[start : start + FILES_AT_ONCE]
@@ -248,7 +249,7 @@ async def _copy_all(runtime: Runtime, source: Stores, target: Stores, files: Seq
 
 
 async def _copy(runtime: Runtime, source: ObjectStore, target: ObjectStore, file: FileRef) -> bool:
-    """Whether the file was copied; on return it is there and whole. CorruptedError."""
+    """Copy and verify a file unless it is intact already. Return whether it was copied. Raises CorruptedError."""
     if await is_whole(runtime, target, file):
         return False
     await target.put(file.key, await map_verified(runtime, source, file))
@@ -258,7 +259,7 @@ async def _copy(runtime: Runtime, source: ObjectStore, target: ObjectStore, file
 
 
 async def is_whole(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
-    """Whether the object is there with the length and checksum that the manifest says."""
+    """Return whether the object exists with the expected size and checksum."""
     info = await store.stat(file.key)
     if info is None or info.size_bytes != file.size_bytes:
         return False
@@ -270,7 +271,7 @@ async def is_whole(runtime: Runtime, store: ObjectStore, file: FileRef) -> bool:
 
 
 async def _write_catalog(source: Stores, target: Stores, cluster_id: str, terms: dict[str, int]) -> None:
-    """Everything but the cluster's record, then that one. Nothing starts before it is there."""
+    """Write the source's catalog to the target, with the cluster record last."""
     wanted = {
         item.key: _raised(item, terms)
         for item in await source.meta.range("")
@@ -282,8 +283,10 @@ async def _write_catalog(source: Stores, target: Stores, cluster_id: str, terms:
 
 
 async def write_catalog(meta: MetaStore, objects: ObjectStore, wanted: Mapping[str, bytes], cluster_id: str) -> None:
-    """Make a meta store that is not complete hold just these keys and values, and complete it at last: the cluster's
-    record, without which nothing starts, in both stores. Once more does no harm."""
+    """Make an incomplete meta store hold exactly `wanted`, then complete it. Idempotent.
+
+    Completing writes the cluster id to both stores; nothing starts without it.
+    """
     stale = [item.key for item in await meta.range("") if item.key not in wanted]
     operations: list[Operation] = [Delete(key) for key in stale]
     operations += [Put(key, value) for key, value in wanted.items()]
@@ -296,7 +299,7 @@ async def write_catalog(meta: MetaStore, objects: ObjectStore, wanted: Mapping[s
 
 
 def _raised(item: Item, terms: dict[str, int]) -> bytes:
-    """A catalog value for the target: bounds and terms above the source's, positions of its new log."""
+    """Adapt a catalog value for the target: bounds and terms above the source's, and positions in the new WAL."""
     where = f"meta key {item.key}"
     record: CatalogRecord
     if item.key == TIMESTAMP_BOUND:

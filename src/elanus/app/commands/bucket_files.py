@@ -1,8 +1,7 @@
-"""Files in buckets, as `elanus import` and `elanus export` name them: s3://BUCKET/PATH, az://…, gs://….
+"""Files in buckets, for `elanus import` and `elanus export`: s3://BUCKET/PATH, az://…, gs://….
 
-They are brought to a folder for temporary files, or written there and sent when they are whole. So whoever reads or
-writes tables knows files alone. They may have any name, and one that is there is replaced, as on a disk; both is more
-than an `ObjectStore` allows.
+Files are downloaded to a temporary directory, or written there and uploaded once complete, so table readers and writers
+see only local files. Unlike in an `ObjectStore`, they may have any name, and an existing file is overwritten.
 """
 
 from __future__ import annotations
@@ -25,20 +24,20 @@ from elanus.objects.remote import Location, connect_library
 
 BUCKETS: Final = ("s3://", "az://", "gs://")
 REQUEST_S: Final = 60.0
-"""Then a request is made again."""
+"""Timeout after which a request is retried."""
 PARTS_MAX: Final = 9000
-"""S3 takes 10,000 parts of a file."""
+"""S3 allows 10,000 parts per file."""
 _READ_BYTES: Final = 16 * MIB
 
 
 def is_in_bucket(path: str) -> bool:
-    """Whether it is the name of a file in a bucket."""
+    """Return whether the path is a bucket URL."""
     return path.startswith(BUCKETS)
 
 
 @contextmanager
 def brought(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
-    """Where the files are on this machine, by their names; those from buckets until the end. ElanusError."""
+    """Yield each file's local path, downloading those in buckets for the duration of the block. Raises ElanusError."""
     with TemporaryDirectory(prefix="elanus-") as folder:
         found = {path: path for path in paths}
         for number, path in enumerate(filter(is_in_bucket, found)):
@@ -52,8 +51,10 @@ def brought(paths: Sequence[str]) -> Iterator[Mapping[str, str]]:
 
 @contextmanager
 def sent(path: str) -> Iterator[str]:
-    """Where to write a file on this machine. One for a bucket is sent there at the end, if nothing was raised. It stays
-    here if it cannot be sent. ElanusError."""
+    """Yield a local path to write to. For a bucket URL, upload the file if the block succeeds.
+
+    If the upload fails, the local file is kept and ElanusError is raised.
+    """
     if not is_in_bucket(path):
         yield path
         return
@@ -74,7 +75,7 @@ def sent(path: str) -> Iterator[str]:
 
 @contextmanager
 def _naming(places: Mapping[str, str]) -> Iterator[None]:
-    """Within it, errors call files by the names that the user gave."""
+    """Rewrite local paths in error messages to the names that the user gave."""
     try:
         yield
     except ElanusError as error:
@@ -87,7 +88,7 @@ def _naming(places: Mapping[str, str]) -> Iterator[None]:
 
 
 class _BucketFile:
-    """One file, and the library that reaches it."""
+    """Downloads or uploads one file through obstore."""
 
     def __init__(self, url: str) -> None:
         self._url = url
@@ -113,7 +114,7 @@ class _BucketFile:
 
     @contextmanager
     def _telling(self) -> Iterator[None]:
-        """What the library raises, in words."""
+        """Convert obstore's exceptions to readable errors."""
         kinds = self._library.exceptions
         try:
             yield

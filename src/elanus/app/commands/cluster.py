@@ -1,4 +1,4 @@
-"""What `elanus run`, `elanus up` and `elanus status` do."""
+"""The implementation of `elanus run`, `elanus up` and `elanus status`."""
 
 from __future__ import annotations
 
@@ -21,14 +21,13 @@ from elanus.app.server.serve import warn_of_open_port
 from elanus.base.runtime.system import real_runtime
 
 TOLD_EACH = ("--meta", "--store", "--port", "--processes")
-"""Options of `up` of which the supervisor tells each process its own value. The others are passed on as they were
-given."""
+"""Options of `up` that the supervisor sets per process. All others are passed on unchanged."""
 
 
 def run(given: argparse.Namespace) -> None:
-    """`elanus run`."""
+    """Run `elanus run`."""
     chosen = flags.load(given)
-    # gRPC tells of every connection that a peer's death ends; the roles tell what came of it.
+    # gRPC would log every connection that a peer's crash breaks; the roles log the consequences anyway.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if given.role == "proxy":
         warn_of_open_port(chosen.server.host, is_guarded=not lets_everybody_in(chosen))
@@ -37,7 +36,7 @@ def run(given: argparse.Namespace) -> None:
 
 
 def up(given: argparse.Namespace) -> None:
-    """`elanus up`."""
+    """Run `elanus up`."""
     chosen = flags.load(given)
     folder = Path(given.folder).absolute()
     passed = [one for one in flags.given_flags(given).items() if one[0] not in TOLD_EACH]
@@ -50,7 +49,7 @@ def up(given: argparse.Namespace) -> None:
     asyncio.run(_check_ways(chosen.cluster, store))
     port, processes = chosen.server.port, process_count(chosen)
     if not chosen.server.processes:
-        processes = max(1, processes // counts["proxy"])  # As many as suit the cores, in all.
+        processes = max(1, processes // counts["proxy"])  # Share the cores among the proxies.
     words = supervisor.flag_words(passed)
     sockets = _sockets(chosen.cluster, folder)
     plan = supervisor.Plan(counts, chosen.cluster.meta, store, folder, port, words, processes, sockets)
@@ -58,8 +57,10 @@ def up(given: argparse.Namespace) -> None:
 
 
 async def _check_ways(cluster: ClusterSettings, store: str) -> None:
-    """Refuse before anything starts what every process would refuse: certificates, and a store whose URL, options or
-    library are not right. Nobody is asked yet. SettingsError, StoreUrlError, StoreRefusesError."""
+    """Fail early, without contacting anything, on invalid certificates or an invalid store URL, option or library.
+
+    Raises SettingsError, StoreUrlError or StoreRefusesError.
+    """
     tls_of(cluster)
     runtime = real_runtime(lambda name, error: None)
     try:
@@ -69,9 +70,11 @@ async def _check_ways(cluster: ClusterSettings, store: str) -> None:
 
 
 def _sockets(cluster: ClusterSettings, folder: Path) -> Path | None:
-    """A folder for Unix sockets, by which processes reach one another with less work than over TCP. None where somebody
-    has said how they are to be reached, where others may join by the same etcd, or where the folder's name does not do
-    for sockets."""
+    """Return a directory for Unix sockets, which are cheaper between processes than TCP.
+
+    Returns None if peer addresses or TLS are configured, if other processes may join through the same etcd, or if the
+    path is unsuitable for sockets.
+    """
     usual, sockets = ClusterSettings(), folder / "sockets"
     ways = ("meta", "host", "port", "advertise", "tls_key")
     is_told = any(getattr(cluster, name) != getattr(usual, name) for name in ways)
@@ -85,6 +88,6 @@ def _say(line: str) -> None:
 
 
 def show_status(given: argparse.Namespace) -> None:
-    """`elanus status`."""
+    """Run `elanus status`."""
     report = asyncio.run(status.read(flags.load(given, needed=("--meta",))))
     sys.stdout.write(status.json(report) if given.json else status.text(report))

@@ -1,5 +1,4 @@
-"""The command line of a cluster: `elanus run` (one role), `elanus up` (a local cluster), `elanus status`. Their work
-stands in `cluster_work.py`, which is loaded when one of them runs."""
+"""The flags of `elanus run`, `up` and `status`. The implementation, `cluster.py`, is imported on demand."""
 
 from __future__ import annotations
 
@@ -21,39 +20,39 @@ UP_FLAGS = (
 )
 
 RUN = (
-    "Run one role of a cluster in this process. All processes of a cluster name the same --meta and --store; S3 "
-    "credentials and endpoint come from the usual AWS_* variables. Only a proxy listens for Milvus clients. SIGTERM "
-    "lets the process hand over what it holds."
+    "Run one role of a cluster in this process. All processes of a cluster must use the same --meta and "
+    "--store; S3 credentials and endpoint come from the usual AWS_* variables. Only a proxy listens for "
+    "Milvus clients. On SIGTERM the process hands over its work before it exits."
 )
 UP = (
-    "Run a local cluster: every role a process of its own, watched and started again when it dies, until Ctrl-C or "
-    "SIGTERM. The first proxy takes the port, the others those after it; several processes may serve each of them. "
-    "Without --meta it brings its own etcd, if one is installed; without --store, objects and log are in the folder."
+    "Run a local cluster until Ctrl-C or SIGTERM, with each role in its own process, restarted if it "
+    "crashes. The first proxy listens on --port and the others on the following ports; each may use "
+    "several processes. Without --meta, an installed etcd is started; without --store, objects and WAL "
+    "are stored in --folder."
 )
-STATUS = "Show who is alive, which coordinator is active, and where every channel, shard and segment lives."
+STATUS = "Show the live nodes, the active coordinator, and the location of every channel, shard and segment."
 UP_COUNTS = {"coordinator": 2, "streaming": 2, "query": 2, "data": 1, "proxy": 1}
 _WORK: Final = "elanus.app.commands.cluster"
 
 
 def add(commands: Any) -> None:
-    """Add the three commands."""
     run = commands.add_parser("run", help="run one role of a cluster", description=RUN)
-    run.add_argument("role", choices=sorted(UP_COUNTS), help="what this process is")
+    run.add_argument("role", choices=sorted(UP_COUNTS), help="the role of this process")
     flags.add(run, *RUN_FLAGS)
-    run.add_argument("--until-eof", action="store_true", help="leave when standard input ends, too")
+    run.add_argument("--until-eof", action="store_true", help="also exit when standard input is closed")
     run.add_argument(
-        "--supervised", action="store_true", help="as --until-eof, and say on standard output why it cannot go on"
+        "--supervised", action="store_true", help="like --until-eof, and report fatal errors on standard output"
     )
     run.set_defaults(action=lambda given: import_module(_WORK).run(given))
 
-    up = commands.add_parser("up", help="run a local cluster, each role a process", description=UP)
+    up = commands.add_parser("up", help="run a local cluster, with one process per role", description=UP)
     for role, count in UP_COUNTS.items():
         plural = {"proxy": "proxies", "coordinator": "coordinators"}.get(role, role)
         up.add_argument(
-            f"--{plural}", dest=role, type=int, default=count, metavar="N", help=f"how many (default: {count})"
+            f"--{plural}", dest=role, type=int, default=count, metavar="N", help=f"number of nodes (default: {count})"
         )
     up.add_argument(
-        "--folder", default="./elanus-cluster", metavar="DIR", help="folder for what is local (default: %(default)s)"
+        "--folder", default="./elanus-cluster", metavar="DIR", help="directory for local data (default: %(default)s)"
     )
     flags.add(up, *UP_FLAGS)
     up.set_defaults(action=lambda given: import_module(_WORK).up(given))

@@ -1,7 +1,7 @@
-"""`elanus demo`: a server, real data, answers that can be read.
+"""`elanus demo`: starts a server, loads real data and prints readable search results.
 
-Everything goes the way a user's own program goes: a server process of its own on a free port, `pymilvus` as client.
-The sample (7,000 Debian packages, 100 questions, all embedded by all-MiniLM-L6-v2) is part of the package.
+It works like a user's program: a separate server process on a free port, with `pymilvus` as the client. The sample
+(7,000 Debian packages and 100 queries, embedded with all-MiniLM-L6-v2) ships with the package.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ DIMENSION = 384
 BATCH_ROWS = 500
 ANSWERS = 4
 STOP_S_MAX = 15.0
-CONNECT_S_MAX = 60.0  # a machine that is busy with something else still shows its demo
+CONNECT_S_MAX = 60.0  # generous, so that the demo also works on a busy machine
 SERVES = " on "  # the server's announcement ends in ` on ADDRESS`
 FIELDS = ["package", "section", "installed_size_kb", "description"]
 
-# (a question of the bundled hundred, a filter)
+# (one of the 100 bundled queries, a filter)
 QUESTIONS = (
     ("relational database server", ""),
     ("play music from the command line", "installed_size_kb < 500"),
@@ -40,12 +40,12 @@ QUESTIONS = (
     ("educational games for children", 'array_contains(tags, "interface::x11")'),
 )
 BY_WORDS_TOO = "compile C programs for ARM microcontrollers"
-"""Another one of them, asked by its meaning and by its words at once."""
+"""Another bundled query, run as a hybrid of dense and full-text search."""
 
 
 @dataclass(frozen=True)
 class Tools:
-    """The third-party libraries of the demo, loaded when it starts."""
+    """The demo's third-party libraries, imported when it starts."""
 
     pymilvus: Any
     parquet: Any
@@ -54,7 +54,7 @@ class Tools:
 
 
 def demonstrate(words: str, data: str | None) -> None:
-    """Run the demo in the folder `data`, or in a temporary one; `words` is the user's own question."""
+    """Run the demo in the directory `data`, or a temporary one. `words` is the user's own query, if any."""
     with contextlib.ExitStack() as stack:
         folder = data or stack.enter_context(tempfile.TemporaryDirectory(prefix="elanus-demo-"))
         server, address, started_s = stack.enter_context(serving(folder))
@@ -95,7 +95,7 @@ def load_tools() -> Tools:
 
 @contextlib.contextmanager
 def serving(folder: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
-    """A server process on `folder` and a free port: the process, its address, and the seconds to its announcement."""
+    """Run a server on `folder` and a free port. Yield the process, its address and its startup time in seconds."""
     begun = time.monotonic()
     command = [sys.executable, "-m", "elanus", "serve", "--data", folder, "--port", "0", "--metrics-port", "-1"]
     command += ["--processes", "1"]  # few rows and one client
@@ -118,7 +118,7 @@ def serving(folder: str) -> Iterator[tuple[subprocess.Popen[str], str, float]]:
 
 
 def matrix(table: Any) -> Any:
-    """The embedding column as float32, shape (rows, DIMENSION)."""
+    """Return the embedding column as float32 of shape (rows, DIMENSION)."""
     flat = table["embedding"].combine_chunks().flatten()
     return flat.to_numpy(zero_copy_only=False).reshape(-1, DIMENSION).astype("float32")
 
@@ -156,7 +156,7 @@ def load(tools: Tools, client: Any) -> None:
 
 
 def insert(tools: Tools, client: Any) -> int:
-    """Insert the sample in batches under a progress bar; the number of rows."""
+    """Insert the sample in batches with a progress bar, and return the row count."""
     packages = tools.parquet("packages")
     vectors = matrix(packages)
     names = [field.name for field in client_fields(packages)]
@@ -174,12 +174,12 @@ def insert(tools: Tools, client: Any) -> int:
 
 
 def client_fields(packages: Any) -> list[Any]:
-    """The scalar columns that the collection has."""
+    """Return the sample's scalar columns that are in the collection."""
     return [field for field in packages.schema if field.name not in ("embedding", "priority")]
 
 
 def ask(tools: Tools, client: Any, question: tuple[str, Any], condition: str) -> None:
-    """Search with and print one question; `question` is (text, vector)."""
+    """Run one search and print its hits. `question` is (text, vector)."""
     text, vector = question
     begun = time.monotonic()
     hits = client.search(
@@ -198,7 +198,7 @@ def ask(tools: Tools, client: Any, question: tuple[str, Any], condition: str) ->
 
 
 def ask_by_words_too(tools: Tools, client: Any, question: tuple[str, Any]) -> None:
-    """The same by meaning and by words at once: packages come first that stand high in both rankings."""
+    """Run a hybrid dense and full-text search, which favours packages that rank high in both."""
     text, vector = question
     search = tools.pymilvus.AnnSearchRequest
     begun = time.monotonic()
@@ -217,7 +217,7 @@ def ask_by_words_too(tools: Tools, client: Any, question: tuple[str, Any]) -> No
 
 
 def show(tools: Tools, hits: Any, title: str, took_ms: float) -> None:
-    """Print the answers to one question."""
+    """Print the hits of one search."""
     escape = tools.rich.markup.escape
     table = tools.rich.table.Table(box=None, show_header=False, padding=(0, 1, 0, 2), expand=True)
     for share in (None, 3, None, None, 5):
@@ -237,14 +237,14 @@ def show(tools: Tools, hits: Any, title: str, took_ms: float) -> None:
 
 
 def ask_own_words(tools: Tools, client: Any, words: str) -> None:
-    """Embed the user's words where the model is installed; say how to get it where not."""
+    """Search for the user's query if the embedding model is installed; otherwise explain how to install it."""
     folder = find_model()
     if folder is None:
         tools.console.print(
-            "To embed your own words, Elanus needs the model the data was embedded with (84 MB, once):\n"
+            "To embed your own words, Elanus needs the model that embedded the data (a one-time 84 MB download):\n"
         )
         tools.console.print(f"    {shlex.quote(sys.executable)} -m {INSTALL}\n", soft_wrap=True)
-        tools.console.print("Then ask again. Until then, here is one of the bundled questions:\n")
+        tools.console.print("Then run the demo again. Meanwhile, here is one of the bundled questions:\n")
         questions = tools.parquet("queries")
         ask(tools, client, (questions["text"][0].as_py(), matrix(questions)[0]), "")
         return
@@ -254,15 +254,15 @@ def ask_own_words(tools: Tools, client: Any, words: str) -> None:
 
 
 def say_how_to_go_on(tools: Tools, data: str | None, own_words: bool) -> None:
-    """The next steps, with commands that can be copied."""
+    """Print the next steps, as commands that can be copied."""
     steps = [
         ("run a server", "elanus serve    (make serve)"),
         ("use it", 'pymilvus.MilvusClient("http://127.0.0.1:19530")'),
-        ("without a server", 'elanus.connect("./my.db") gives a MilvusClient of a folder'),
+        ("without a server", 'elanus.connect("./my.db") returns a MilvusClient for a directory'),
     ]
     if not own_words:
         steps.insert(
-            0, ("ask in your words", 'elanus demo "draw a family tree"    (make demo WORDS="draw a family tree")')
+            0, ("try your own query", 'elanus demo "draw a family tree"    (make demo WORDS="draw a family tree")')
         )
     if data:
         steps.append(("serve this data", f"elanus serve --data {shlex.quote(os.path.abspath(data))}"))

@@ -1,5 +1,4 @@
-"""What `elanus status` tells of the etcd behind a cluster: each member's version and size, and a warning, with the way
-out, before its file reaches the size at which etcd refuses all writes."""
+"""The etcd section of `elanus status`: each member's version and size, and warnings before it reaches its quota."""
 
 from __future__ import annotations
 
@@ -17,11 +16,11 @@ from elanus.meta.etcd_client import Options
 from elanus.meta.etcd_maintenance import EtcdStatus, EtcdUpkeep, unsafe
 
 WARN_SHARE: Final = 0.75
-"""Of the quota."""
+"""Warn above this share of the quota."""
 
 
 class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A member of an etcd. Without a version: it did not answer."""
+    """The status of an etcd member. An empty `version` means that it did not respond."""
 
     address: str
     version: str = ""
@@ -34,8 +33,10 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
 async def ask_members(
     runtime: Runtime, url: str, environment: Mapping[str, str], quota_bytes: int, within_s: float
 ) -> list[MemberReport]:
-    """Every member that the URL names, all asked at once; none for another store. `quota_bytes`: of one that does not
-    tell its own."""
+    """Query all members in the URL concurrently; none if it is not an etcd URL.
+
+    `quota_bytes` is assumed for a member that does not report its quota.
+    """
     if not is_etcd(url):
         return []
     options = await etcd_options(runtime, url, environment)
@@ -56,7 +57,6 @@ async def _status(runtime: Runtime, options: Options, address: str) -> EtcdStatu
 
 
 def report(address: str, status: EtcdStatus, quota_bytes: int) -> MemberReport:
-    """What there is to say of a member."""
     quota_bytes = status.quota_bytes or quota_bytes
     return MemberReport(
         address=address,
@@ -69,7 +69,7 @@ def report(address: str, status: EtcdStatus, quota_bytes: int) -> MemberReport:
 
 
 def _warning(address: str, status: EtcdStatus, quota_bytes: int) -> str:
-    """The worst there is to say; empty while all is well."""
+    """Return the most severe warning with its remedy, or an empty string."""
     is_full = any("NOSPACE" in alarm for alarm in status.alarms)
     if status.alarms and not is_full:
         return f"etcd at {address} reports {', '.join(alarm.strip() for alarm in status.alarms)}"
@@ -77,12 +77,12 @@ def _warning(address: str, status: EtcdStatus, quota_bytes: int) -> str:
         told = unsafe(status.version)
         return told and f"{address}: {told}"
     size, quota = f"{status.size_bytes / MIB:.0f} MiB", f"{quota_bytes / MIB:.0f} MiB"
-    defragment = f"`etcdctl --endpoints={address} defrag`, one member after the other: each stops answering meanwhile"
+    defragment = f"`etcdctl --endpoints={address} defrag`, one member at a time, as each is unavailable meanwhile"
     enlarge = "start it with a larger --quota-backend-bytes"
     if is_full:
         told = f"etcd at {address} refuses all writes, as its file of {size} has reached its quota"
         return f"{told}: run {defragment}, and `etcdctl --endpoints={address} alarm disarm`; or {enlarge}"
     is_hollow = status.used_bytes <= status.size_bytes / 2
     told = f"etcd at {address} has a file of {size}, and refuses all writes at {quota}"
-    way = f"run {defragment}" if is_hollow else f"{enlarge}, or let it keep less (cluster.meta_history_s)"
+    way = f"run {defragment}" if is_hollow else f"{enlarge}, or retain less history (cluster.meta_history_s)"
     return f"{told}: {way}"

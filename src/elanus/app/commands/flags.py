@@ -1,6 +1,6 @@
-"""The options of the command line that stand for settings: one name and one explanation wherever a command takes them.
+"""The command-line options that map to settings, each with one name and one help text across all commands.
 
-Every command with settings also takes `--config` and `--set`, through which any setting can be given.
+Every command with settings also takes `--config` and `--set`, which can set any setting.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from elanus.app.config.settings import Settings, SettingsError
 
 
 class Flag(NamedTuple):
-    """`value` is shown in the help in place of the value; empty: the option alone means `true`."""
+    """An option for a setting. `value` is its metavar; if empty, the bare option means `true`."""
 
     setting: str
     value: str
@@ -23,37 +23,43 @@ class Flag(NamedTuple):
 
 
 FLAGS: Final[dict[str, Flag]] = {
-    "--data": Flag("storage.data", "DIR", "folder of the store; made if missing"),
-    "--meta": Flag("cluster.meta", "URL", "metadata of the cluster: etcd://HOST:PORT/PREFIX, etcds:// for TLS"),
+    "--data": Flag("storage.data", "DIR", "data directory; created if missing"),
+    "--meta": Flag("cluster.meta", "URL", "the cluster's metadata store: etcd://HOST:PORT/PREFIX, or etcds:// for TLS"),
     "--store": Flag(
         "cluster.store",
         "URL",
-        "objects of the cluster: s3://BUCKET/PREFIX, az://…, gs://…, or file:///FOLDER on one machine",
+        "the cluster's object store: s3://BUCKET/PREFIX, az://…, gs://…, or file:///DIRECTORY on one machine",
     ),
     "--wal": Flag(
-        "cluster.wal", "URL", "log of the cluster: store:// keeps it on the objects, kafka://… or pulsar://… on topics"
+        "cluster.wal", "URL", "the cluster's WAL: store:// in the object store, or kafka://… or pulsar://… in topics"
     ),
-    "--cache": Flag("cluster.cache", "DIR", "the one folder it writes to; nothing is lost with it"),
+    "--cache": Flag(
+        "cluster.cache", "DIR", "cache directory, the only one written to; nothing is lost if it is deleted"
+    ),
     "--host": Flag("server.host", "ADDRESS", "address to listen on for Milvus clients"),
-    "--port": Flag("server.port", "PORT", "port for Milvus clients; 0 takes a free one"),
-    "--processes": Flag("server.processes", "N", "processes that serve on that port; 0: as many as suit the cores"),
+    "--port": Flag("server.port", "PORT", "port for Milvus clients; 0 picks a free one"),
+    "--processes": Flag("server.processes", "N", "number of processes that serve the port; 0 chooses by core count"),
     "--memory": Flag("memory.limit", "SIZE", "memory budget of the server, or of each role, such as 600M or 8G"),
     "--metrics-port": Flag(
-        "server.metrics_port", "PORT", "port for /healthz, /livez and /metrics; 0 takes a free one, -1 is off"
+        "server.metrics_port", "PORT", "port for /healthz, /livez and /metrics; 0 picks a free one, -1 disables it"
     ),
-    "--peer-host": Flag("cluster.host", "ADDRESS", "address to listen on for the other processes"),
-    "--peer-port": Flag("cluster.port", "PORT", "port for the other processes; 0 takes a free one"),
-    "--advertise": Flag("cluster.advertise", "HOST", "host under which the other processes reach it"),
-    "--lease": Flag("cluster.lease_s", "SECONDS", "a process not heard of for so long is replaced"),
+    "--peer-host": Flag("cluster.host", "ADDRESS", "address to listen on for other cluster nodes"),
+    "--peer-port": Flag("cluster.port", "PORT", "port for other cluster nodes; 0 picks a free one"),
+    "--advertise": Flag("cluster.advertise", "HOST", "host name at which other cluster nodes reach this one"),
+    "--lease": Flag("cluster.lease_s", "SECONDS", "a node that is silent for this long is replaced"),
     "--connection-age-max": Flag(
-        "server.connection_age_s_max", "SECONDS", "age at which a client's connection is to end; 0: never"
+        "server.connection_age_s_max", "SECONDS", "maximum age of a client connection; 0 means no limit"
     ),
-    "--tls-certificate": Flag("server.tls_certificate", "FILE", "certificate for clients; they have to connect by TLS"),
+    "--tls-certificate": Flag(
+        "server.tls_certificate", "FILE", "server certificate; clients must then connect with TLS"
+    ),
     "--tls-key": Flag("server.tls_key", "FILE", "the certificate's private key"),
     "--tls-authority": Flag(
-        "server.tls_authority", "FILE", "clients have to show a certificate that this authority signed"
+        "server.tls_authority",
+        "FILE",
+        "certificate authority (CA) that must have signed client certificates (mutual TLS)",
     ),
-    "--access": Flag("access.enabled", "", "let in only who has a password, to what they were granted"),
+    "--access": Flag("access.enabled", "", "require a password and enforce RBAC"),
     "--log-level": Flag("logging.level", "LEVEL", "debug, info, warning or error"),
 }
 
@@ -80,18 +86,18 @@ def add(command: argparse.ArgumentParser, *names: str) -> None:
         default=[],
         type=_assignment,
         dest="assignments",
-        help="any setting by its name, as often as needed; `elanus settings` lists them",
+        help="set any setting by name; repeatable; `elanus settings` lists them",
     )
 
 
 def given_flags(given: argparse.Namespace) -> dict[str, str]:
-    """Option and value of every option of `FLAGS` that was given."""
+    """Return the options of `FLAGS` that were given, with their values."""
     values = {name: getattr(given, flag.setting, None) for name, flag in FLAGS.items()}
     return {name: value for name, value in values.items() if value is not None}
 
 
 def load(given: argparse.Namespace, needed: Iterable[str] = (), **more: str) -> Settings:
-    """The settings that a command runs with. SettingsError, also when one of the options `needed` has no value."""
+    """Return a command's settings. Raises SettingsError if they are invalid or an option in `needed` is unset."""
     named = {FLAGS[name].setting: value for name, value in given_flags(given).items()}
     chosen = settings.load(given.config, os.environ, {**dict(given.assignments), **named, **more})
     for name in needed:

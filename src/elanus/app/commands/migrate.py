@@ -1,4 +1,4 @@
-"""What `elanus promote`, `elanus demote`, `elanus move-log` and `elanus rebuild` do."""
+"""The implementation of `elanus promote`, `elanus demote`, `elanus move-log` and `elanus rebuild`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _say(text: str) -> None:
 
 
 def run_rebuild(given: argparse.Namespace) -> None:
-    """`elanus rebuild`."""
+    """Run `elanus rebuild`."""
 
     async def run() -> Rebuilt:
         return await rebuild(flags.load(given, NEEDED), os.environ, _say)
@@ -39,7 +39,7 @@ def run_rebuild(given: argparse.Namespace) -> None:
 
 
 def run_move_log(given: argparse.Namespace) -> None:
-    """`elanus move-log`."""
+    """Run `elanus move-log`."""
     chosen = flags.load(given, NEEDED, **{"cluster.wal": given.source})
 
     async def run() -> LogMoved:
@@ -53,12 +53,12 @@ def run_move_log(given: argparse.Namespace) -> None:
 
 
 def run_promote(given: argparse.Namespace) -> None:
-    """`elanus promote`."""
+    """Run `elanus promote`."""
     _move(given, promote)
 
 
 def run_demote(given: argparse.Namespace) -> None:
-    """`elanus demote`."""
+    """Run `elanus demote`."""
     _move(given, demote)
 
 

@@ -1,7 +1,7 @@
-"""`elanus status`: who is alive, who leads, and where every channel and segment lives.
+"""`elanus status`: the live nodes, the leader, and the location of every channel and segment.
 
-Read from the meta store and asked of the processes themselves. A process that does not answer is listed as silent: its
-lease says that it lives, and it does not say so itself.
+The data comes from the meta store and from the processes themselves. A process that holds a lease but does not respond
+is listed as silent.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ ASK_S_MAX = 3.0
 
 
 class NodeReport(msgspec.Struct, kw_only=True):
-    """A registered process. `process` None: it did not answer."""
+    """A registered process. `process` is None if it did not respond."""
 
     record: NodeRecord
     leads: bool = False
@@ -59,14 +59,14 @@ class NodeReport(msgspec.Struct, kw_only=True):
 
 
 class FollowerReport(msgspec.Struct, kw_only=True):
-    """A node that serves a shard beside its owner."""
+    """A follower of a shard and its state."""
 
     node_id: int
     status: ShardStatus
 
 
 class ShardReport(msgspec.Struct, kw_only=True):
-    """A shard: its committed manifest, and what its owner (None: no owner, or a silent one) and its followers say."""
+    """A shard's committed manifest version and its delegators' states. `status` is None without a responding owner."""
 
     vchannel: str
     collection: str
@@ -78,7 +78,7 @@ class ShardReport(msgspec.Struct, kw_only=True):
 
 
 class ClusterReport(msgspec.Struct, kw_only=True):
-    """A cluster at one moment, as far as it could be asked."""
+    """The state of a cluster, as far as its nodes responded."""
 
     cluster_id: str
     nodes: list[NodeReport]
@@ -89,7 +89,7 @@ class ClusterReport(msgspec.Struct, kw_only=True):
 
 
 async def read(settings: Settings) -> ClusterReport:
-    """The report. UnavailableError when the meta store cannot be reached; CorruptedError when no cluster is there."""
+    """Collect the report. Raises UnavailableError if the meta store is unreachable, CorruptedError if it is empty."""
     runtime = real_runtime(lambda name, error: None)
     try:
         meta = await open_meta(runtime, settings.cluster.meta, os.environ)
@@ -112,7 +112,7 @@ async def read(settings: Settings) -> ClusterReport:
 
 
 class _Asker:
-    """Asks everybody at once, and waits for nobody longer than `ASK_S_MAX`."""
+    """Queries all nodes concurrently, waiting at most `ASK_S_MAX` for each."""
 
     def __init__(self, runtime: Runtime, meta: MetaStore, transport: Transport) -> None:
         self._runtime = runtime
@@ -175,7 +175,7 @@ class _Asker:
         return [FollowerReport(node_id=one.node_id, status=status) for one, status in told if status is not None]
 
     async def _ask(self, call: Any) -> Any:
-        """The answer, or None."""
+        """Return the call's result, or None on an error or timeout."""
         try:
             return await self._runtime.tasks.timeout(ASK_S_MAX, call)
         except (ElanusError, TimeoutError):
@@ -183,7 +183,7 @@ class _Asker:
 
 
 def warnings(nodes: Iterable[NodeReport], now_ms: int) -> list[str]:
-    """What the operators of the processes should see to: each thing once, after the nodes that it concerns."""
+    """Return warnings for the operator, each once, prefixed by the affected nodes."""
     concerned: dict[str, list[str]] = {}
     for one in nodes:
         for warning in () if one.process is None else _warnings(one.process, now_ms):
@@ -197,9 +197,9 @@ def _warnings(process: ProcessStatus, now_ms: int) -> Iterable[str]:
         yield f"whoever reaches {process.client_address} can read and delete everything: see docs/security.md"
 
 
-# --- showing --------------------------------------------------------------------------------------------------------
+# --- formatting -----------------------------------------------------------------------------------------------------
 def text(report: ClusterReport) -> str:
-    """The report for people."""
+    """Format the report as tables."""
     parts = [f"cluster {report.cluster_id}\n", _table(_NODE_HEAD, (_node_row(one) for one in report.nodes))]
     channels = ((one.name, str(one.owner or "nobody"), str(one.term)) for one in report.channels)
     parts.append(_table(("channel", "owner", "term"), channels))
@@ -214,7 +214,7 @@ def text(report: ClusterReport) -> str:
 
 
 def json(report: ClusterReport) -> str:
-    """The report for machines."""
+    """Format the report as JSON."""
     return msgspec.json.format(msgspec.json.encode(report), indent=2).decode() + "\n"
 
 
@@ -271,14 +271,14 @@ def _certificate_rows(nodes: Sequence[NodeReport]) -> Iterable[tuple[str, ...]]:
 
 
 def _behind(follower: ShardStatus, owner: ShardStatus | None) -> str:
-    """How far a follower lags behind the owner, in time between records."""
+    """Return a follower's lag behind the owner, as the time between their last records."""
     if owner is None or follower.last_timestamp >= owner.last_timestamp:
         return "0.0 s"
     return f"{(physical_ms(owner.last_timestamp) - physical_ms(follower.last_timestamp)) / 1000:.1f} s"
 
 
 def unflushed(status: ShardStatus) -> str:
-    """How far the shard's sealed data lag behind its log, in time between records: what a replay would read."""
+    """Return the time span of the shard's unflushed records, which a replay would have to read."""
     if status.last_timestamp <= status.flushed_timestamp:
         return "nothing"
     if not status.flushed_timestamp:

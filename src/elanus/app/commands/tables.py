@@ -1,4 +1,4 @@
-"""What `elanus import` and `elanus export` do: files, and stores of others, into a collection, and back."""
+"""The implementation of `elanus import` and `elanus export`."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ from elanus.model.schema import DEFAULT_DATABASE
 
 CONNECT_S_MAX: Final = 30.0
 HANDED_OVER_ROWS_MIN: Final = 250_000
-"""Fewer are sent as soon as they are handed over."""
+"""Row count from which a bulk import is used; below it, inserts are just as fast."""
 
 
 @contextmanager
 def _told() -> Iterator[None]:
-    """Trouble with a file becomes one line."""
+    """Convert an OSError to a one-line ElanusError."""
     try:
         yield
     except OSError as error:
@@ -54,11 +54,13 @@ def _told() -> Iterator[None]:
 
 @contextmanager
 def _client(place: str, token: str, database: str | None = None, *, is_old: bool = False) -> Iterator[Any]:
-    """A client of a server or a folder, in its default database or another. What pymilvus raises becomes an
-    ElanusError. `is_old`: a store of milvus-lite is opened by its own package."""
+    """Yield a client for a server or data directory, converting pymilvus exceptions to ElanusError.
+
+    With `is_old`, a milvus-lite store is opened through its own package.
+    """
     import pymilvus
 
-    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it tells each error twice
+    logging.getLogger("pymilvus").setLevel(logging.CRITICAL)  # it would report each error twice
     try:
         if "://" in place or (is_old and is_of_milvus_lite(place)):
             client = pymilvus.MilvusClient(place, token=token, db_name=database or "", timeout=CONNECT_S_MAX)
@@ -78,13 +80,13 @@ def _say(text: str) -> None:
 
 @contextmanager
 def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[int], None]]:
-    """Rows, rows a second and the time left, where a person looks on."""
+    """Show a progress bar with row count, rate and remaining time, if standard error is a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, Progress, ProgressColumn, TextColumn, TimeRemainingColumn
     from rich.text import Text
 
     class Rate(ProgressColumn):
-        """Rows a second."""
+        """A progress column with the row count and rows per second."""
 
         def render(self, task: Any) -> Text:
             return Text(f"{task.completed:,.0f} rows, {task.speed or 0:,.0f}/s")
@@ -99,7 +101,7 @@ def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[in
 # --- import ---------------------------------------------------------------------------------------------------------
 @_told()
 def take_in(given: argparse.Namespace) -> None:
-    """`elanus import`."""
+    """Run `elanus import`."""
     stores = [path for path in given.files if _is_store(path)]
     if stores:
         if len(given.files) > 1:
@@ -130,14 +132,14 @@ def _take_in(given: argparse.Namespace, sources: Sequence[TableSource]) -> None:
 
 
 def _is_store(path: str) -> bool:
-    """Whether collections of Milvus are there: at a server, in a folder of Elanus, or in a store of milvus-lite."""
+    """Return whether the path is a Milvus server, an Elanus data directory or a milvus-lite store."""
     if "://" in path:
         return not is_in_bucket(path)
     return os.path.exists(f"{path}/{META_NAME}") or is_of_milvus_lite(path)
 
 
 def _copy(given: argparse.Namespace, place: str) -> None:
-    """Whole collections from one server to another, each into the database of the name that it is in."""
+    """Copy whole collections between servers, each into a database of the same name."""
     found = {database: _sizes(given, place, database) for database in _databases(given, place)}
     count = sum(map(len, found.values()))
     if given.into is not None and count != 1:
@@ -158,7 +160,7 @@ def _copy(given: argparse.Namespace, place: str) -> None:
 
 
 def _databases(given: argparse.Namespace, place: str) -> Sequence[str]:
-    """Those to be copied from, the default one without its name. An address may name one, as clients take it."""
+    """Return the databases to copy, with "" for the default one. A URI may name one in its path, as for clients."""
     named = given.database or (urlsplit(place).path.strip("/") if "://" in place else "")
     if named:
         return (named,)
@@ -169,14 +171,14 @@ def _databases(given: argparse.Namespace, place: str) -> Sequence[str]:
 
 
 def _sizes(given: argparse.Namespace, place: str, database: str) -> dict[str, int]:
-    """The collections of a database, and about how many rows they have."""
+    """Return a database's collections with their approximate row counts."""
     with _client(place, given.from_token, database, is_old=True) as source:
         names = source.list_collections()
         return {name: int(source.get_collection_stats(name)["row_count"]) for name in names}
 
 
 def _make_database(given: argparse.Namespace, database: str) -> None:
-    """Unless it is there."""
+    """Create the database on the target unless it exists."""
     if database:
         with _client(given.to, given.token) as target:
             if database not in target.list_databases():
@@ -250,7 +252,7 @@ def _shown(proposal: Proposal, found: Surveyed, sources: Sequence[TableSource], 
 
 
 def _check(sources: Sequence[TableSource], proposal: Proposal, row_count: int, *, is_skipping: bool) -> int:
-    """The number of rows that cannot be taken. BadRowsError names the first ones, unless they are to be skipped."""
+    """Validate all rows and count the invalid ones. Raises BadRowsError with the first few, unless skipping."""
     faults: list[RowFault] = []
     count = seen = 0
 
@@ -267,22 +269,24 @@ def _check(sources: Sequence[TableSource], proposal: Proposal, row_count: int, *
         more = f"\n… and {count - len(faults):,} more" if count > len(faults) else ""
         listed = "\n".join(str(fault) for fault in faults)
         raise BadRowsError(
-            f"{count:,} rows cannot be taken, and nothing was written:\n{listed}{more}\n"
-            "Mend them, change the types with --schema, or leave them out with --skip-bad FILE"
+            f"{count:,} rows cannot be taken, and nothing was written:\n{listed}{more}\nFix them, change "
+            "the types with --schema, or skip them with --skip-bad FILE"
         )
     return row_count - seen
 
 
 def _agrees(question: str) -> bool:
     if not sys.stdin.isatty():
-        raise ElanusError("nobody can be asked here: say --yes to write, or --dry-run to look")
+        raise ElanusError(
+            "cannot ask for confirmation without a terminal; pass --yes to import or --dry-run to preview"
+        )
     sys.stderr.write(f"{question} [y/N] ")
     sys.stderr.flush()
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 class _BadRows:
-    """A file for rows that cannot be taken, made with the first of them."""
+    """The file for invalid rows, created when the first one occurs."""
 
     def __init__(self, path: str | None, proposal: Proposal) -> None:
         self.count = 0
@@ -297,7 +301,7 @@ class _BadRows:
             self._file.close()
 
     def take(self, faults: Sequence[RowFault]) -> None:
-        """Write them down."""
+        """Append the rows to the file."""
         if self._path is None:
             raise BadRowsError(f"the file has changed since it was read: {faults[0]}")
         if self._file is None:
@@ -309,7 +313,7 @@ class _BadRows:
 # --- export ---------------------------------------------------------------------------------------------------------
 @_told()
 def write_out(given: argparse.Namespace) -> None:
-    """`elanus export`."""
+    """Run `elanus export`."""
     if "://" not in given.place and not os.path.isdir(given.place):
         raise ElanusError(f"{given.place}: there is no such folder")
     with _client(given.place, given.token, given.database) as client:

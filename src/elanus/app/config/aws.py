@@ -1,9 +1,9 @@
-"""Where S3 is and who we are there, as AWS's own tools have it: the environment first, then the profile in ~/.aws.
+"""Resolves the S3 endpoint and credentials as AWS's tools do: the environment first, then the profile in ~/.aws.
 
-obstore reads the environment alone, and its endpoint in ways that differ by version. So the endpoint is found here
-whatever names it, and region and keys where only a profile does. Web identities, roles of containers and of machines
-stay with obstore. A profile that is asked for and wants more than fixed keys (a role to assume, SSO, a program) is
-refused with the command that turns it into variables.
+obstore reads only the environment, and its endpoint handling varies by version. So the endpoint is always resolved
+here, and the region and keys when only a profile has them. Web identities and container or instance roles are left to
+obstore. An explicitly selected profile that needs more than static keys (an assumed role, SSO, a credential process) is
+rejected, with the command that exports it as variables.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ from elanus.app.config.settings import SettingsError
 ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 """The first two are AWS's, the last one is obstore's."""
 _OWN_IDENTITY: Final = ("AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_SKIP_SIGNATURE")
-"""With one of these the environment says who we are, and no profile is asked."""
+"""If one of these is set, the credentials come from the environment and not from a profile."""
 _KEYS: Final = {
     "access_key_id": "aws_access_key_id",
     "secret_access_key": "aws_secret_access_key",
     "session_token": "aws_session_token",
 }
-"""obstore's names, and those of a profile."""
+"""Maps obstore's option names to a profile's keys."""
 _NOT_SERVED: Final = ("role_arn", "sso_session", "sso_start_url", "credential_process", "login_session")
 
 Section = Mapping[str, str]
 
 
 def profile_files(environment: Mapping[str, str]) -> tuple[str, str]:
-    """Paths of the config file and of the credentials file."""
+    """Return the paths of the config file and the credentials file."""
     config = environment.get("AWS_CONFIG_FILE") or "~/.aws/config"
     credentials = environment.get("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials"
     return os.path.expanduser(config), os.path.expanduser(credentials)
 
 
 def s3_options(environment: Mapping[str, str], config: str = "", credentials: str = "") -> dict[str, str]:
-    """What obstore has to be told, by its names, given the text of both files. SettingsError."""
+    """Return obstore's options, given the text of both files. Raises SettingsError."""
     profile, services = _profile(environment, config, credentials)
     region = environment.get("AWS_REGION") or environment.get("AWS_DEFAULT_REGION") or profile.get("region", "")
     options = {"endpoint": _endpoint(environment, profile, services, region), "region": region}
@@ -48,8 +48,7 @@ def s3_options(environment: Mapping[str, str], config: str = "", credentials: st
 
 
 def _profile(environment: Mapping[str, str], config: str, credentials: str) -> tuple[Section, Section]:
-    """What both files say of the profile, where the credentials file has the last word, and of the services that the
-    profile names."""
+    """Return the profile, merged from both files with the credentials file winning, and its services section."""
     settings, secrets = _parsed(config), _parsed(credentials)
     asked = _asked(environment)
     name = asked or "default"
@@ -65,7 +64,7 @@ def _profile(environment: Mapping[str, str], config: str, credentials: str) -> t
 
 
 def _asked(environment: Mapping[str, str]) -> str:
-    """The profile that the environment asks for; empty: the default one, if there is any."""
+    """Return the profile that the environment selects, or an empty string for the default."""
     return environment.get("AWS_PROFILE") or environment.get("AWS_DEFAULT_PROFILE") or ""
 
 
@@ -79,11 +78,11 @@ def _parsed(text: str) -> configparser.RawConfigParser:
 
 
 def _endpoint(environment: Mapping[str, str], profile: Section, services: Section, region: str) -> str:
-    """Empty: AWS's own."""
+    """Return the endpoint URL, or an empty string for AWS's default."""
     named = next((environment[name] for name in ENDPOINT_VARIABLES if environment.get(name)), "")
     ignored = environment.get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") or profile.get("ignore_configured_endpoint_urls")
     if (ignored or "").lower() == "true":
-        # Said in full, as obstore would otherwise take the variable.
+        # Spell out the default, since obstore would otherwise use the variable.
         return f"https://s3.{region or 'us-east-1'}.amazonaws.com" if named else ""
     nested = (line.partition("=") for line in services.get("s3", "").splitlines())
     of_s3 = next((value.strip() for name, _, value in nested if name.strip() == "endpoint_url"), "")
@@ -91,13 +90,13 @@ def _endpoint(environment: Mapping[str, str], profile: Section, services: Sectio
 
 
 def _identity(environment: Mapping[str, str], profile: Section) -> dict[str, str]:
-    """The profile's keys, if it has any. A default profile that has none leaves it to obstore."""
+    """Return the profile's static keys. A default profile without any leaves authentication to obstore."""
     wants = next((name for name in _NOT_SERVED if name in profile), "")
     if wants and not _asked(environment):
         return {}
     if wants:
         raise SettingsError(
-            f"the AWS profile in use signs in by {wants}, which is not read; "
-            "`aws configure export-credentials --format env` gives variables that are"
+            f"the AWS profile in use signs in by {wants}, which is not supported; use the variables from "
+            "`aws configure export-credentials --format env` instead"
         )
     return {name: profile[key] for name, key in _KEYS.items() if key in profile}

@@ -1,10 +1,10 @@
-"""Object stores by URL, and which URLs name one log.
+"""Opens object stores by URL, and compares WAL URLs.
 
     s3://BUCKET/PREFIX    az://CONTAINER/PREFIX    gs://BUCKET/PREFIX
-    file:///absolute/folder                        processes of one machine
+    file:///absolute/directory                     for processes on one machine
 
-Credentials and endpoints come from the usual environment variables: AWS_* for s3 (and its profiles, see `app.aws`),
-AZURE_STORAGE_* for az, GOOGLE_* for gs.
+Credentials and endpoints come from the usual environment variables: AWS_* for s3 (and its profiles, see `aws`),
+AZURE_STORAGE_* for az, and GOOGLE_* for gs.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _ENDPOINTS: Final = {
 
 
 class StoreUrlError(ElanusError):
-    """A URL that names no store. Nothing was opened."""
+    """An invalid store URL. Nothing was opened."""
 
     code = 1100
     action = Action.FIX_REQUEST
 
 
 async def open_objects(runtime: Runtime, url: str, environment: Mapping[str, str]) -> ObjectStore:
-    """The object store behind a URL, probed. StoreUrlError, StorageError, UnsafeStoreError."""
+    """Open and probe the object store at a URL. Raises StoreUrlError, StorageError or UnsafeStoreError."""
     parts = split_url(url)
     store: ObjectStore
     if parts.scheme == "file":
@@ -50,7 +50,7 @@ async def open_objects(runtime: Runtime, url: str, environment: Mapping[str, str
 
 
 async def open_place(runtime: Runtime, environment: Mapping[str, str], url: str, *, writes: bool) -> ObjectStore:
-    """The same for a place that others use, too. One that is only read is not probed, and need not be writable."""
+    """Like `open_objects`, for an external location. Unless `writes` is set, it is not probed and may be read-only."""
     if writes:
         return await open_objects(runtime, url, environment)
     parts = split_url(url)
@@ -60,7 +60,7 @@ async def open_place(runtime: Runtime, environment: Mapping[str, str], url: str,
 
 
 def parse_places(text: str) -> tuple[str, ...]:
-    """URLs of object stores with commas between them. StoreUrlError."""
+    """Parse comma-separated object store URLs. Raises StoreUrlError."""
     urls = tuple(url.strip() for url in text.split(",") if url.strip())
     for url in urls:
         parts = split_url(url)
@@ -72,7 +72,7 @@ def parse_places(text: str) -> tuple[str, ...]:
 
 
 def same_log(one: str, other: str) -> bool:
-    """Whether two URLs may name one log: hosts may have got other names, and TLS may have come."""
+    """Return whether two URLs may refer to the same WAL, ignoring host names and TLS."""
 
     def name(url: str) -> tuple[str, str]:
         parts = split_url(url)
@@ -82,7 +82,7 @@ def same_log(one: str, other: str) -> bool:
 
 
 async def remote_location(runtime: Runtime, url: str, environment: Mapping[str, str]) -> Location:
-    """What is behind a URL of a remote object store, and how it is reached. StoreUrlError, SettingsError."""
+    """Resolve a remote object store's URL to its bucket and options. Raises StoreUrlError or SettingsError."""
     parts = split_url(url)
     if not parts.netloc:
         raise StoreUrlError(f"{parts.geturl()}: {parts.scheme}://BUCKET/PREFIX")
@@ -93,20 +93,20 @@ async def remote_location(runtime: Runtime, url: str, environment: Mapping[str, 
         endpoint = options.get("endpoint", "")
     else:
         endpoint = next((environment[name] for name in _ENDPOINTS[parts.scheme] if environment.get(name)), "")
-    if endpoint.startswith("http://"):  # has to be allowed; whoever names one wants it
+    if endpoint.startswith("http://"):  # plain HTTP needs an opt-in, which the URL implies
         options["client"] = {"allow_http": True}
     return Location(scheme=parts.scheme, bucket=parts.netloc, prefix=parts.path.strip("/"), options=options)
 
 
 async def _text(runtime: Runtime, path: str) -> str:
-    """What a file says; nothing where there is none."""
+    """Return a file's text, or an empty string if it does not exist."""
     if not await runtime.compute.run_io(runtime.files.exists, path):
         return ""
     return (await runtime.compute.run_io(runtime.files.read, path)).decode(errors="replace")
 
 
 def split_url(url: str) -> SplitResult:
-    """Its parts. StoreUrlError."""
+    """Split a URL. Raises StoreUrlError if it is malformed."""
     try:
         return urlsplit(url)
     except ValueError as error:
@@ -114,7 +114,7 @@ def split_url(url: str) -> SplitResult:
 
 
 def path_of(parts: SplitResult) -> str:
-    """The absolute path that a URL without a host names. StoreUrlError."""
+    """Return the absolute path of a URL without a host. Raises StoreUrlError otherwise."""
     path = unquote(parts.path)
     if parts.netloc or not path.strip("/"):
         raise StoreUrlError(f"{parts.geturl()}: {parts.scheme}:///ABSOLUTE/PATH")

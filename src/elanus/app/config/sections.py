@@ -1,4 +1,4 @@
-"""What every group of settings is made from."""
+"""The base class of settings sections."""
 
 from __future__ import annotations
 
@@ -6,4 +6,4 @@ import msgspec
 
 
 class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A group of settings; its docstring is the group's explanation."""
+    """A section of settings. A subclass's docstring is shown as the section's description."""

@@ -1,8 +1,8 @@
-"""Being the active coordinator: the catalog, the channels' owners, and the loops that follow the catalog.
+"""The active coordinator's state: the catalog, the channel owners, and the loops that reconcile them.
 
-Start, in this order: read the catalog; see that every channel has an owner; carry open intents to their ends; let every
-collection be looked at. From then on each move of a shard's pointer, seen by a watch, wakes placement and background
-work for its collection; so does a channel that moves, and a node that comes or goes.
+Startup order: load the catalog, assign every channel an owner, complete open DDL intents, then schedule every
+collection for reconciliation. Afterwards a watch on the shard pointers triggers placement and background work for the
+affected collection, as do channel moves and membership changes.
 """
 
 from __future__ import annotations
@@ -58,19 +58,22 @@ from elanus.quotas.storage import StorageQuotas
 SETTLE_S: Final = 0.1
 SETTLE_S_MAX: Final = 2.0
 FAULT_S: Final = 60.0
-"""Between two tries of what met a fault that nobody foresaw."""
+"""Retry interval after an unexpected error."""
 PLACEMENTS_MAX: Final = 8
-"""Collections that are placed at the same time."""
+"""Collections reconciled concurrently."""
 TIDY_S: Final = 60.0
 LOOK_AGAIN_S: Final = 3600.0
-"""A folder is listed again for what a writer that slept may have written."""
+"""Interval between directory rescans, which find files from writers that were paused."""
 DEFAULT_DATABASE_ID: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderLimits:
-    """`pchannel_count` is fixed once a store is made. `adopts`: owners of channels may live on from an earlier lead.
-    `storage`: how much may lie on disk."""
+    """Settings of a leader.
+
+    `pchannel_count` is fixed when the store is created. `adopts`: channel owners may have survived from an earlier
+    leader. `storage`: the disk quotas.
+    """
 
     background: BackgroundLimits
     pchannel_count: int
@@ -81,7 +84,7 @@ class LeaderLimits:
 
 @dataclass(slots=True)
 class _Unsettled:
-    """A collection that is not yet as it should be. `trouble`: what was said of it. `waits`: it is tried again soon."""
+    """Retry state of a collection that has not converged. `trouble`: last logged error. `waits`: a retry is due."""
 
     backoff: Backoff
     trouble: str = ""
@@ -129,27 +132,27 @@ class Leader:
 
     @property
     def tasks(self) -> Tasks:
-        """Those of this lead; they end with it."""
+        """The task scope of this leadership, which is cancelled when it ends."""
         return self.context.runtime.tasks
 
     def give_up(self) -> None:
-        """Let the next coordinator read the catalog anew: nobody here knows what it is."""
+        """Step down because the catalog's state is unknown; the next leader reloads it."""
         self.ddl.doubt()
 
     @property
     def pchannels(self) -> tuple[str, ...]:
-        """Names of all channels."""
+        """The names of all pchannels."""
         return self.channels.names
 
     async def prepare(self) -> None:
-        """Know what there is: after this, questions are answered."""
+        """Load the stored state. Read-only calls can be served afterwards."""
         await self.catalog.refresh()
         await self._ensure_default_database()
         await self.node_groups.learn()
         await self.oracle.start()
 
     async def start(self) -> None:
-        """Everything else; see the module's head."""
+        """Assign the channels, complete open intents and start all loops."""
         self.node_groups.start()
         await self.keeping.start()
         if self._adopts:
@@ -172,19 +175,22 @@ class Leader:
         self._leave = self.peers.changes.subscribe(self._mark_all)
 
     def stop(self) -> None:
-        """Follow the nodes no longer; the tasks end with the lead."""
+        """Stop watching membership changes. The tasks end with the leadership."""
         self.channels.stop()
         self.node_groups.stop()
         if self._leave is not None:
             self._leave()
 
     async def confirm(self) -> None:
-        """Return if the catalog known here is the newest, on fresh evidence of the lead; for answers that nothing is to
-        do. One who was deposed and has not noticed would say that a partition is gone which its successor has made."""
+        """Verify leadership with the meta store, proving that the cached catalog is current.
+
+        For replies that commit nothing: a former leader that missed the failover could otherwise report as absent a
+        partition that its successor created. Raises NotLeadingError.
+        """
         try:
             await check_guards(self.context.meta, (self.guard,))
         except FencedError as error:
-            raise NotLeadingError("another coordinator leads") from error
+            raise NotLeadingError("another coordinator is the leader") from error
 
     async def _ensure_default_database(self) -> None:
         if DEFAULT_DATABASE not in self.catalog.databases:
@@ -192,9 +198,9 @@ class Leader:
             await run(self.context.meta, create(default), (self.guard,))
             await self.catalog.refresh()
 
-    # --- following --------------------------------------------------------------------------------------------------
+    # --- reconciliation ---------------------------------------------------------------------------------------------
     def mark(self, collection_id: int) -> None:
-        """Something about the collection changed: look at placement and background work."""
+        """Schedule placement and background work for a changed collection."""
         self._wanted[collection_id] = None
         self._placement_loop.wake()
         self.background.mark(collection_id)
@@ -211,12 +217,12 @@ class Leader:
             self.mark(collection_id)
 
     def regroup(self) -> None:
-        """Resource groups were configured anew."""
+        """Reassign nodes and replicas after the resource groups have changed."""
         self.node_groups.decide()
         self._mark_all()
 
     def _channel_opened(self, pchannel: str) -> None:
-        """A channel was opened under another term, or is known to be open: its owners before write no more."""
+        """Scan a channel's shards for orphans: it is open under the current term, so former owners are fenced."""
         for collection_id, known in self.catalog.collections.items():
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]
             if vchannels and self._adopts:
@@ -224,7 +230,7 @@ class Leader:
                 self.mark(collection_id)
 
     async def _channel_moved(self, pchannel: str, node_id: int) -> None:
-        """Another node serves a channel: it is told what to serve, and the proxies where it is."""
+        """Resend targets and invalidate proxy caches after a channel's delegators have changed."""
         for collection_id, known in list(self.catalog.collections.items()):
             vchannels = [one for one in known.record.vchannels if pchannel_of(one) == pchannel]
             if vchannels:
@@ -251,7 +257,7 @@ class Leader:
                     self.mark(stored(ShardPointer, item).record.collection_id)
 
     async def _place_wanted(self) -> None:
-        """Several collections at once: one that waits for a node holds up no other."""
+        """Reconcile several collections concurrently, so that one waiting for a node blocks no other."""
         while len(self._placing) < PLACEMENTS_MAX:
             collection_id = next((one for one in self._wanted if one not in self._placing), None)
             if collection_id is None:
@@ -269,7 +275,7 @@ class Leader:
             self._placement_loop.wake()
 
     async def _tidy(self) -> None:
-        """Let go of what those have left behind who died, slept or gave up."""
+        """Clean up after nodes and tasks that crashed, paused or were abandoned."""
         context = self.context
         if context.runtime.clock.monotonic_s() - self._listed_s >= LOOK_AGAIN_S:
             self._listed_s, self._no_dropped_left = context.runtime.clock.monotonic_s(), False
@@ -280,7 +286,7 @@ class Leader:
         self._no_dropped_left = self._no_dropped_left or await self.collector.collect_dropped()
 
     async def reconcile(self, collection_id: int) -> None:
-        """One placement step for a collection; repeats itself later when something is left."""
+        """Run one placement round for a collection, and schedule another if work remains."""
         settled, trouble, pause_s = True, "", 0.0
         async with self._locks.setdefault(collection_id, asyncio.Lock()):
             stored_collection = self.catalog.collections.get(collection_id)
@@ -304,7 +310,7 @@ class Leader:
         self._note(collection_id, settled, trouble, pause_s)
 
     async def _step(self, collection: Collection, load: LoadRecord | None) -> bool:
-        """Whether nothing is left to do."""
+        """Reconcile placement and collect garbage. Return whether no work remains."""
         if reason := self.quarantine.reason(collection.collection_id):
             await self.placement.quarantine(collection, reason)
             await self._show_followers(collection)
@@ -322,7 +328,7 @@ class Leader:
         return "" if known is None else known.trouble
 
     def _note(self, collection_id: int, settled: bool, trouble: str, pause_s: float) -> None:
-        """Say what has changed, and see to it that what is left is done later."""
+        """Log changes in the collection's error state, and schedule a retry if work remains."""
         if settled and collection_id not in self._unsettled:
             return
         known = self._unsettled.setdefault(
@@ -343,11 +349,11 @@ class Leader:
         number = collection.collection_id
         is_worked_on = self.background.works_on(number) or self.imports.works_on(number)
         if collection.state is CollectionState.DROPPING and is_worked_on:
-            return False  # What its tasks still write goes with the rest.
+            return False  # Wait, so that the tasks' output is deleted with the rest.
         return await self.collector.collect(collection, self.placement)
 
     async def _show_followers(self, collection: Collection) -> None:
-        """Tell the proxies when others serve the collection's shards beside their owners."""
+        """Invalidate the proxies' caches when the followers serving the collection's shards change."""
         serving = tuple(
             self.placement.serving_followers(vchannel, self.channels.delegators(pchannel_of(vchannel))[1:])
             for vchannel in collection.vchannels
@@ -363,8 +369,10 @@ class Leader:
         self._placement_loop.wake()
 
     async def invalidate(self, collection_id: int) -> None:
-        """Push to every proxy that what it knows of the collection is old. One that cannot be told has left, or learns
-        it from the errors of whom it asks."""
+        """Invalidate the collection in every proxy's cache.
+
+        An unreachable proxy has either left or will notice from the errors that its stale calls cause.
+        """
         for proxy in list(self.peers.proxies.values()):
             try:
                 await proxy.invalidate(collection_id)

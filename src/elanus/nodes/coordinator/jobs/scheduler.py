@@ -1,18 +1,16 @@
-"""Background work: compaction and index building, run at data nodes, committed as manifest edits.
+"""Schedules compactions and index builds on data nodes, and commits their results as manifest edits.
 
-A collection that changed is looked at: `maintenance` says what each shard wants, and what can begin becomes a task of
-its own, which waits for a data node and is forgotten when it ends. So nothing waits for a long build but a merge that
-would replace its segment, and that only where nobody has asked for it. When a task ends, its collection is looked at
-again.
+When a collection changes, `compaction_policy` decides what each shard needs. Each piece of work that can start becomes
+a separate task, which waits for a data node and is forgotten when it ends. So a long build delays only an automatic
+merge that would replace its segment. When a task ends, its collection is checked again.
 
-A task is idempotent and invisible until its commit; when its inputs have changed meanwhile the commit is refused and
-the shard is simply looked at again. Where rows have a time to live, a collection is looked at when half of a segment
-has outlived it. Small merges wait until a shard has been calm for `CALM_S`, and builds on segments that a merge would
-replace wait with them.
+A task is idempotent and invisible until it commits. If its inputs have changed meanwhile, the commit is rejected and
+the shard is checked again. With a TTL, a collection is also checked when half of a segment has expired. Small merges
+wait until a shard has been idle for `CALM_S`, as do builds on the segments that they would replace.
 
-A merged segment gets its indexes before it replaces its inputs, which answer until then: what was searched through an
-index is never scanned again. Deletes that come meanwhile stay in the manifest, since the new segment says up to where
-they are folded in.
+A merged segment is indexed before it replaces its inputs, which serve reads until then, so indexed data never falls
+back to a scan. Deletes that arrive meanwhile stay in the manifest, because the new segment records up to which position
+deletes are applied.
 """
 
 from __future__ import annotations
@@ -79,22 +77,25 @@ from elanus.nodes.task_cost import build_s, merge_s
 CALM_S: Final = 1.0
 RETRY_S: Final = 1.0
 NO_ROOM_S: Final = 60.0
-"""Between two tries of what no data node has the memory for, in whatever parts."""
+"""Retry interval for work that fits in no data node's memory, even when split."""
 LOOKS_MAX: Final = 8
-"""Collections that are looked at at the same time."""
+"""Collections checked concurrently."""
 TASKS_MAX: Final = 4096
-"""With so many tasks, nearly all of which wait for a data node, no further collection is looked at."""
+"""At this many tasks, most of them waiting for a data node, no further collections are checked."""
 SEGMENTS_ASKED_MAX: Final = 1024
-"""A compaction asked for by hand makes no more of them."""
+"""Maximum number of output segments of a manual compaction."""
 BUILD_FAILURES_MAX: Final = 1024
-"""One that is forgotten is tried again."""
+"""Build failures to remember; a forgotten build is retried."""
 
 
 class BackgroundLimits(msgspec.Struct, frozen=True):
-    """`segment_bytes_max`: no merge makes a larger segment. `retention_ms`: how long deleted rows stay readable for
-    reads at an older timestamp. `compacts`: whether compaction starts by itself. `merge_count_min` small segments are
-    merged at once, two when the shard is calm. `deleted_ratio_min`: a segment with that share of deletes is rewritten.
-    `index_rows_min`: smaller segments get no index."""
+    """Settings for compaction and index building.
+
+    `segment_bytes_max`: the largest segment that a merge may produce. `retention_ms`: how long deleted rows stay
+    visible to reads at older timestamps. `compacts`: whether compaction runs automatically. `merge_count_min`: the
+    number of small segments that triggers a merge; two suffice on an idle shard. `deleted_ratio_min`: the share of
+    deleted rows that triggers a rewrite. `index_rows_min`: smaller segments get no index.
+    """
 
     segment_bytes_max: int
     retention_ms: int
@@ -106,7 +107,7 @@ class BackgroundLimits(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True, eq=False)
 class _Task:
-    """A build of an index, or a merge (`index_id` 0), from the moment it is wanted. `is_running`: a node has it."""
+    """A planned index build, or a merge (`index_id` 0). `is_running` is set once a data node has it."""
 
     segment_ids: frozenset[int]
     index_id: int = 0
@@ -115,7 +116,7 @@ class _Task:
 
 
 class _Merged(NamedTuple):
-    """What a data node has made of a merge's inputs, or of those that were left."""
+    """A data node's merge result. `inputs` are those that still existed when it ran."""
 
     inputs: tuple[SegmentEntry, ...]
     outputs: tuple[SegmentEntry, ...]
@@ -123,11 +124,11 @@ class _Merged(NamedTuple):
 
 
 _Wanted = tuple[SegmentEntry, IndexDefinition]
-"""An index that a segment should have."""
+"""A segment and an index that it needs."""
 
 
 class Background:
-    """See the module's head."""
+    """Plans, runs and commits compactions and index builds."""
 
     def __init__(
         self,
@@ -151,7 +152,7 @@ class Background:
         self._task_count = 0
         self._limits = limits
         self._merged_bytes_max = limits.segment_bytes_max
-        """Of merges that nobody asked for; less once no data node had the memory for one, or for an index."""
+        """Size limit for automatic merges; lowered when no data node has the memory for a merge or a build."""
         self._dirty: OrderedDict[int, float] = OrderedDict()
         """When each collection that awaits a look last changed, oldest first."""
         self._timers: dict[int, tuple[float, Job]] = {}
@@ -161,16 +162,15 @@ class Background:
         self._failures: dict[tuple[int, int], str] = {}
 
     def start(self, quarantine: Quarantine) -> None:
-        """Begin to work."""
         self._quarantine = quarantine
         self._loop.start()
 
     def works_on(self, collection_id: int) -> bool:
-        """Whether a data node may be at work on the collection."""
+        """Return whether a data node may be working on the collection."""
         return any(task.is_running for task in self._tasks.get(collection_id, ()))
 
     def mark(self, collection_id: int) -> None:
-        """The collection has changed; look at it."""
+        """Schedule a changed collection for a check."""
         self._dirty[collection_id] = self._runtime.clock.monotonic_s()
         self._dirty.move_to_end(collection_id)
         self._loop.wake()
@@ -186,7 +186,7 @@ class Background:
             self._runtime.tasks.spawn(self._look(collection_id, marked_s), name="background look")
 
     async def _look(self, collection_id: int, marked_s: float) -> None:
-        """Begin what the collection wants, and look again later where something waits."""
+        """Start the work that the collection needs, and schedule another check if some must wait."""
         calm, again = self._runtime.clock.monotonic_s() - marked_s >= CALM_S, False
         try:
             collection = self._existing(collection_id)
@@ -209,7 +209,7 @@ class Background:
             self._mark_later(collection_id, marked_s)
 
     def _failed(self, collection_id: int, vchannel: str, error: ElanusError) -> bool:
-        """Say so, unless the collection was dropped meanwhile, and its files with it; whether to try again."""
+        """Log a failure, unless the collection has been dropped. Return whether to retry."""
         if self._existing(collection_id) is None:
             return False
         self._events.warning("background.task_failed", shard=vchannel, error=error.message)
@@ -230,7 +230,7 @@ class Background:
             self._runtime.tasks.spawn(mark(), name="background retry")
 
     async def _look_at_shard(self, collection: Collection, vchannel: str, calm: bool) -> bool:
-        """Begin what a shard wants and can have now; whether to look again without a further change."""
+        """Start the work that can run on a shard now. Return whether to check again even without a change."""
         state = await self._placement.shard_as_seen(vchannel)
         if state is None:
             return False
@@ -241,7 +241,10 @@ class Background:
         return merges_wait or builds_wait
 
     def _begin_merges(self, collection: Collection, manifest: Manifest, calm: bool) -> tuple[Set[int], bool]:
-        """The segments that merges will replace, now or soon; and whether one waits for the shard to be calm."""
+        """Start merges.
+
+        Return the segments that merges will replace, and whether one waits for the shard to be idle.
+        """
         tasks = self._tasks.get(collection.collection_id, ())
         merging = [task.segment_ids for task in tasks if not task.index_id]
         replaced = {segment_id for segment_ids in merging for segment_id in segment_ids}
@@ -257,7 +260,7 @@ class Background:
         free = without_segments(manifest, replaced | building)
         for inputs in plan_compactions(free, self._policy(collection, 2 if calm else self._limits.merge_count_min)):
             bytes_max, clustered_by = bytes_allowed(inputs[0], self._merged_bytes_max), inputs[0].clustered_by
-            # Alone, one for which no data node had the memory goes in parts.
+            # A single segment is split if data nodes have run out of memory.
             divides = len(inputs) == 1 and self._merged_bytes_max < self._limits.segment_bytes_max
             merge = Merge(manifest.vchannel, inputs, bytes_max, clustered_by=clustered_by, divides=divides)
             self._begin_merge(collection, merge)
@@ -270,7 +273,7 @@ class Background:
         return replaced, waits
 
     async def _begin_builds(self, collection: Collection, manifest: Manifest) -> bool:
-        """Whether a build waits for rows that are growing."""
+        """Start index builds. Return whether any is delayed because of growing rows."""
         tasks = self._tasks.get(collection.collection_id, ())
         building = {(segment_id, task.index_id) for task in tasks for segment_id in task.segment_ids}
         lacking = self._lacking(collection, manifest.segments)
@@ -282,19 +285,19 @@ class Background:
         return bool(waiting)
 
     def _lacking(self, collection: Collection, entries: Sequence[SegmentEntry]) -> list[_Wanted]:
-        """Indexes to build, but for those that could not be built."""
+        """Return the missing indexes, except those whose build has failed."""
         found = plan_builds(entries, collection.built_indexes, collection.schema, self._limits.index_rows_min)
         return [one for one in found if not self.build_failure(one[0].segment_id, one[1].index_id)]
 
     async def _awaiting_rows(self, collection: Collection, vchannel: str, wanted: Sequence[_Wanted]) -> list[_Wanted]:
-        """Those builds that should wait, as rows are growing whose segment will be merged with theirs."""
+        """Return the builds to delay because their segments will merge with rows that are still growing."""
         young = [one for one in wanted if self._may_wait(collection, *one)]
         if not young:
             return []
         try:
             growing = await self._placement.growing_partitions(vchannel)
         except ElanusError:
-            return []  # Nobody owns the channel now, so that nobody writes to it.
+            return []  # The channel has no owner, so it receives no writes.
         return [one for one in young if one[0].partition_id in growing]
 
     def _may_wait(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
@@ -317,7 +320,7 @@ class Background:
 
     # --- reclaiming space -------------------------------------------------------------------------------------------
     def _purge_ms(self) -> int:
-        """What was gone by then leaves the files: no pinned read may see it any more."""
+        """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""
         return max(0, self._runtime.clock.now_ms() - self._limits.retention_ms)
 
     def _await_reclaimable(self, collection: Collection, manifest: Manifest) -> None:
@@ -373,7 +376,7 @@ class Background:
         self._runtime.tasks.spawn(take(), name="background task")
 
     async def _newest(self, collection_id: int, vchannel: str) -> tuple[Collection, Manifest] | None:
-        """What a task is begun with when a node has room for it, long after it was planned perhaps."""
+        """Return the current collection and manifest, since a task may get its slot long after it was planned."""
         collection = self._existing(collection_id)
         state = None if collection is None else await self._placement.shard(vchannel)
         return None if collection is None or state is None else (collection, state.manifest)
@@ -395,7 +398,7 @@ class Background:
         try:
             file = await self._built(planned, vchannel, entry, definition, find)
         except TooLargeError as error:
-            # No data node has the memory: segments of half the size, or less, come in its place, and stay apart.
+            # No data node has enough memory: split the segment into halves or smaller, which are not merged again.
             self._events.warning("segment.divided", shard=vchannel, segment=entry.segment_id, reason=error.message)
             self._merged_bytes_max = min(self._merged_bytes_max, entry.size_bytes // 2 + 1)
             bytes_max, clustered_by = self._merged_bytes_max, entry.clustered_by
@@ -412,8 +415,10 @@ class Background:
         definition: IndexDefinition,
         find: Callable[[Manifest], SegmentEntry | None],
     ) -> IndexFile | None:
-        """An index of a segment by a data node; None where it cannot be built, or is no longer wanted when a node has
-        room for it. `find` tells the segment's entry by then."""
+        """Build an index on a data node. Return None if the build fails, or is obsolete by the time it gets a slot.
+
+        `find` returns the segment's entry at that time.
+        """
 
         async def newest() -> tuple[Collection, SegmentEntry] | None:
             collection, manifest = await self._newest(planned.collection_id, vchannel) or (None, None)
@@ -426,7 +431,7 @@ class Background:
             estimated_s = build_s(entry, _field(planned, definition))
             return await self._workers.build(vchannel, estimated_s, definition, newest)
         except (IndexBuildError, JobCrashedError) as error:
-            # The segment is searched without it; whoever asks for the index's state is told.
+            # The segment is searched without the index, and DescribeIndex reports the failure.
             self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
             return None
 
@@ -448,7 +453,7 @@ class Background:
             del self._failures[next(iter(self._failures))]
 
     async def _drop_files(self, collection: Collection, manifest: Manifest) -> None:
-        """Files of indexes and vectors that were dropped leave the manifest, and so the nodes and the store."""
+        """Remove the files of dropped indexes and fields from the manifest, so they are unloaded and collected."""
         newest = self._existing(collection.collection_id) or collection
         defined = Defined(newest.schema, newest.built_indexes)
         if has_dropped(manifest, defined):
@@ -478,7 +483,7 @@ class Background:
             merged = await self._workers.run(merge.vchannel, merge_s(merge.inputs), begin)
             if merged is not None:
                 merged = await self._indexed(collection_id, merge, merged)
-                # Nobody takes them before it is noted of what they were made.
+                # Keep other merges off the outputs until their inputs have been recorded.
                 task.segment_ids |= {entry.segment_id for entry in merged.outputs}
             outputs = () if merged is None else await self._replace(merge, merged)
         except ElanusError as error:
@@ -510,9 +515,11 @@ class Background:
         return _Merged(merge.inputs, await node.compact(task), task.purge_before)
 
     async def _indexed(self, collection_id: int, merge: Merge, merged: _Merged) -> _Merged:
-        """The merged segments with their indexes; without them where they will be merged again soon, unless the inputs
-        had some, and where they will be dealt out again. What cannot be built now is built once the segments stand in
-        the manifest."""
+        """Index a merge's outputs before they are committed.
+
+        Skips outputs that will soon merge again (unless the inputs were indexed) or that the next clustering pass will
+        replace. Failed builds are retried once the segments are in the manifest.
+        """
         vchannel = merge.vchannel
         collection, manifest = await self._newest(collection_id, vchannel) or (None, None)
         if collection is None or manifest is None:
@@ -542,7 +549,7 @@ class Background:
         return merged._replace(outputs=outputs)
 
     async def _replace(self, merge: Merge, merged: _Merged) -> tuple[SegmentEntry, ...]:
-        """Commit a merge; the new segments, none where the inputs are gone."""
+        """Commit a merge and return the new segments, or none if the inputs are gone."""
         bytes_max = merge.bytes_max if merge.bytes_max < self._limits.segment_bytes_max else 0
         outputs = tuple(msgspec.structs.replace(entry, bytes_max=bytes_max) for entry in merged.outputs)
         edit = ShardEdit(merge.vchannel, replace_segments(merged.inputs, outputs, merged.purge_before))
@@ -555,18 +562,18 @@ class Background:
         return outputs
 
     def needs_index(self, collection: Collection, entry: SegmentEntry, definition: IndexDefinition) -> bool:
-        """Whether this segment should have a file of this index and has none that can be read."""
+        """Return whether the segment needs a file for this index and has no readable one."""
         return needs_index(entry, definition, collection.schema, self._limits.index_rows_min)
 
     def build_failure(self, segment_id: int, index_id: int) -> str:
-        """Why an index could not be built; empty where nothing failed. Tried again after a start."""
+        """Return why an index build failed, or an empty string. Failed builds are retried after a restart."""
         return self._failures.get((segment_id, index_id), "")
 
     # --- manual compaction ------------------------------------------------------------------------------------------
     async def compact(
         self, collection: Collection, compaction_id: int, asked: CompactRequest, key: FieldSchema | None
     ) -> int:
-        """Plan to rewrite all segments, or to deal out all rows anew by a key; the number of merges planned."""
+        """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
         self._quarantine.check(collection.collection_id)
         bytes_max = min(asked.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
         merges: list[Merge] = []
@@ -602,7 +609,7 @@ class Background:
         return len(merges)
 
     def compaction_state(self, compaction_id: int) -> CompactionState:
-        """Progress of a manual compaction; completed where nothing is known of it."""
+        """Return a manual compaction's progress. An unknown one counts as completed."""
         return self._compactions.state(compaction_id)
 
     def compaction_tasks(self, collection: Collection) -> CompactionState:

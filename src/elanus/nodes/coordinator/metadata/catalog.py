@@ -48,7 +48,7 @@ _KINDS: Final[Mapping[str, type[CatalogRecord]]] = {
 
 
 class Catalog:
-    """Records by the names users know."""
+    """Cached database, collection, alias and load records."""
 
     def __init__(self, meta: MetaStore) -> None:
         self._meta = meta
@@ -151,7 +151,7 @@ class Catalog:
 
     @property
     def group_configs(self) -> dict[str, ResourceGroupConfig]:
-        """Of every resource group, the default one first."""
+        """The configuration of every resource group, the default group first."""
         stored = self.stored_configs
         return {DEFAULT_RESOURCE_GROUP: DEFAULT_GROUP_CONFIG, **({} if stored is None else stored.record.configs)}
 
@@ -161,14 +161,14 @@ class Catalog:
         return 0 if load is None else load.create_revision
 
     def database(self, name: str) -> Stored[Database]:
-        """The database of that name; empty means the default one."""
+        """Return the named database; an empty name means the default. Raises DatabaseNotFoundError."""
         stored = self.databases.get(name or DEFAULT_DATABASE)
         if stored is None:
             raise DatabaseNotFoundError(name)
         return stored
 
     def collection(self, request: CollectionRequest) -> Stored[Collection]:
-        """The collection a request names, by name, alias or id."""
+        """Resolve a request's collection by name, alias or id. Raises CollectionNotFoundError."""
         if not request.collection and request.collection_id:
             known = self.collections.get(request.collection_id)
             if known is not None and known.record.state is CollectionState.CREATED:
@@ -181,7 +181,7 @@ class Catalog:
         return found
 
     def find(self, database_id: int, name: str) -> Stored[Collection] | None:
-        """The collection of that name or alias."""
+        """Return the collection with this name or alias, or None."""
         collection_id = self._names.get(database_id, {}).get(name)
         if collection_id is None:
             alias = self.aliases.get((database_id, name))
@@ -191,11 +191,11 @@ class Catalog:
         return self.collections.get(collection_id)
 
     def is_name(self, database_id: int, name: str) -> bool:
-        """Whether a collection (not an alias) has that name."""
+        """Return whether a collection (not an alias) has this name."""
         return name in self._names.get(database_id, ())
 
     def alias(self, database: str, name: str) -> Stored[Alias]:
-        """The alias of that name."""
+        """Return the named alias. Raises AliasNotFoundError."""
         record = self.database(database).record
         stored = self.aliases.get((record.database_id, name))
         if stored is None:
@@ -203,11 +203,11 @@ class Catalog:
         return stored
 
     def aliases_of(self, collection_id: int) -> tuple[str, ...]:
-        """Names of the aliases of a collection, sorted."""
+        """Return the sorted names of a collection's aliases."""
         return tuple(sorted(self._alias_names.get(collection_id, ())))
 
     def in_database(self, database_id: int) -> list[Collection]:
-        """Collections of a database, by name."""
+        """Return a database's collections, sorted by name."""
         names = sorted(self._names.get(database_id, {}).items())
         return [self.collections[collection_id].record for _, collection_id in names]
 
@@ -218,10 +218,8 @@ class Catalog:
         return len(self._names.get(database_id, ()))
 
     def database_properties(self, database_id: int) -> Mapping[str, str]:
-        """Properties of a database by id."""
         database = self._databases_by_id.get(database_id)
         return {} if database is None else database.properties
 
     def database_name(self, database_id: int) -> str:
-        """Name of a database by id."""
         return self._databases_by_id[database_id].name

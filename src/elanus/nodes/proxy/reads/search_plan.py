@@ -1,7 +1,7 @@
-"""Search parameters: from strings as sent to a plan that is made once and reused, with what the shards are asked for.
+"""Parses search parameters into a reusable plan, which includes the read to send to the shards.
 
-A plan depends on the collection entry and on the request's parameters, partitions and output fields, and on whether it
-is by primary keys; it hangs on the entry (`CollectionEntry.plans`), so a changed schema or index drops it.
+A plan depends on the collection entry, on the request's parameters, partitions and output fields, and on whether it
+searches by primary keys. It is cached in `CollectionEntry.plans`, so a schema or index change discards it.
 """
 
 from __future__ import annotations
@@ -75,21 +75,20 @@ _CONTROL_KEYS: Final = frozenset(
 )
 _HINTS: Final = ("", "iterative_filter", "disable")
 _NESTED_KEYS: Final = ("group_by_fields", "order_by_fields")
-"""Clients that don't know these put them among the index's parameters."""
+"""Clients that do not know these keys nest them in the index parameters."""
 _QUERY_CONVERSIONS: Final = (DataType.FLOAT16_VECTOR, DataType.BFLOAT16_VECTOR)
 _NO_QUERIES: Final = np.empty((0, 0), np.float32)
 
 
 class IteratorPage(NamedTuple):
-    """One page of a search iterator, which `token` names: it begins at that place of the ranking (`search_pages`)."""
+    """A search iterator's token and the ranking position at which the batch starts (`search_iterator`)."""
 
     token: str
     place: int
 
 
 class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """All of a search but its vectors, filter and freshness. `read` and `vector` are what the shards are asked for,
-    still without these."""
+    """Everything about a search except its vectors, filter and consistency, which `read` and `vector` still lack."""
 
     field: FieldSchema
     read: ShardRead
@@ -105,41 +104,41 @@ class SearchPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def metric(self) -> str:
-        """By which it is searched."""
+        """The search metric."""
         return self.vector.metric
 
     @property
     def larger_is_better(self) -> bool:
-        """The direction of its scores."""
+        """Whether larger scores are better."""
         return self.vector.larger_is_better
 
     @property
     def radius(self) -> float | None:
-        """How far away a hit may be."""
+        """The outer bound of a range search."""
         return self.vector.radius
 
     @property
     def range_filter(self) -> float | None:
-        """How far away a hit is at least."""
+        """The inner bound of a range search."""
         return self.vector.range_filter
 
     @property
     def grouping(self) -> Grouping | None:
-        """By what hits are put in groups."""
+        """How hits are grouped, if at all."""
         return self.vector.grouping
 
     @property
     def finds_elements(self) -> bool:
-        """Whether lists of vectors are searched element by element."""
+        """Whether a vector array is searched element by element."""
         return self.field.data_type is DataType.ARRAY_OF_VECTOR and not Metric(self.metric).compares_lists
 
     def grouped(self, grouping: Grouping) -> SearchPlan:
-        """The same search with its hits in groups."""
+        """Return a copy of the plan with this grouping."""
         return msgspec.structs.replace(self, vector=msgspec.structs.replace(self.vector, grouping=grouping))
 
 
 def search_plan(entry: CollectionEntry, request: SearchRequest, *, is_part: bool = False) -> SearchPlan:
-    """The remembered plan, or a new one. `is_part`: of a hybrid search."""
+    """Return the cached plan, or make one. `is_part` marks a sub-search of a hybrid search."""
     key = (tuple(request.params.items()), request.partitions, request.output_fields, request.ids is None)
     plan = entry.plans.get(key)
     if plan is None:
@@ -202,7 +201,7 @@ def _new_plan(entry: CollectionEntry, request: SearchRequest) -> SearchPlan:
 def _vector_query(
     entry: CollectionEntry, request: SearchRequest, field: FieldSchema, engine: Mapping[str, Any], k: int
 ) -> VectorQuery:
-    """How the field's index is asked, checked against what it is and can."""
+    """Build the vector query, validating its parameters against the field's index."""
     params, index = request.params, entry.indexes.get(field.field_id)
     if index is None:
         raise RequestError(f"field {field.name} is not loaded, please reload the collection")
@@ -212,7 +211,7 @@ def _vector_query(
     if field.data_type is DataType.ARRAY_OF_VECTOR:
         _check_vector_list(request, checked, metric)
     if iterates(params):
-        checked[EXACT] = True  # A row that an index misses on one page would be on none.
+        checked[EXACT] = True  # A row that an approximate index misses in one batch would never be returned.
     if metric is Metric.BM25:
         checked |= {key: float(index.params.get(key, default)) for key, default in SATURATION_DEFAULTS.items()}
     if metric is Metric.MHJACCARD:
@@ -237,8 +236,7 @@ def _vector_query(
 
 
 def _read_ids(outputs: Outputs, order: Sequence[OrderKey], grouping: Grouping | None) -> tuple[int, ...]:
-    """The fields that the hits bring: those of the reply, those that order it, and those that only a group's value is
-    made of."""
+    """Return the ids of the fields to fetch: outputs, sort keys, and the fields of a multi-field grouping."""
     groups: tuple[int, ...] = ()
     if grouping is not None and grouping.further_field_ids:
         groups = (grouping.field_id, *grouping.further_field_ids)
@@ -246,17 +244,17 @@ def _read_ids(outputs: Outputs, order: Sequence[OrderKey], grouping: Grouping | 
 
 
 def iterates(params: Mapping[str, str]) -> bool:
-    """Whether a search is one page of an iterator."""
+    """Return whether the search is a batch of an iterator."""
     return params.get("iterator", "").lower() == "true"
 
 
 def _with_nested(params: Mapping[str, str], engine: Mapping[str, Any]) -> Mapping[str, str]:
-    """The parameters, and those that some clients put among the index's."""
+    """Return the parameters, including those that some clients nest in the index parameters."""
     return {key: str(engine[key]) for key in _NESTED_KEYS if key in engine} | dict(params)
 
 
 def check_grouped(field: FieldSchema, metric: Metric, grouping: Grouping, *, is_ranged: bool) -> None:
-    """Refuse what does not go together with grouping."""
+    """Reject searches that cannot be combined with grouping."""
     if is_ranged:
         raise BadParameterError("Not allowed to do range-search when doing search-group-by")
     if field.data_type is DataType.ARRAY_OF_VECTOR and not metric.compares_lists:
@@ -275,7 +273,7 @@ def _number(value: object) -> float | None:
 
 
 def _engine_params(params: Mapping[str, str]) -> dict[str, Any]:
-    """The index's parameters: the JSON in `params`, which wins, over what older clients spread beside it."""
+    """Return the index search parameters. The JSON in `params` overrides the top-level keys of older clients."""
     spread = {key: _literal(value) for key, value in params.items() if key not in _CONTROL_KEYS}
     text = params.get("params", "")
     if not text:
@@ -299,7 +297,7 @@ def _literal(text: str) -> Any:
 
 
 def result_window(params: Mapping[str, str]) -> tuple[int, int]:
-    """`limit` and `offset`, which together reach no further than the result window."""
+    """Return `limit` and `offset`, checking that their sum is within the result window."""
     fault = "invalid max query result window, "
     limit, offset = integer(params, "limit", 0), integer(params, "offset", 0)
     if limit <= 0:
@@ -314,7 +312,7 @@ def result_window(params: Mapping[str, str]) -> tuple[int, int]:
 
 
 def integer(params: Mapping[str, str], key: str, default: int | None) -> int:
-    """An integer parameter; `default` None means that it must be there."""
+    """Parse an integer parameter, which is required if `default` is None."""
     text = params.get(key)
     if text is None or text == "":
         if default is None:
@@ -327,7 +325,7 @@ def integer(params: Mapping[str, str], key: str, default: int | None) -> int:
 
 
 def boolean(params: Mapping[str, str], engine: Mapping[str, Any], key: str, fault: str) -> bool:
-    """A truth value in any spelling of case, from the parameters or from the JSON inside them."""
+    """Parse a case-insensitive boolean from the top-level or the index parameters."""
     text = str(params.get(key) or engine.get(key) or "false").lower()
     if text not in ("true", "false", "1", "0"):
         raise RequestError(f"{fault}, value: {text}")
@@ -354,7 +352,7 @@ def _window(params: Mapping[str, str], *, is_iterator: bool) -> tuple[int, int]:
 
 
 def _iterator(params: Mapping[str, str]) -> IteratorPage | None:
-    """A page of the iterator that the server pages; the older form is an ordinary range search."""
+    """Parse the parameters of a v2 iterator. Return None otherwise; a legacy iterator is a plain range search."""
     if params.get("search_iter_v2", "").lower() != "true":
         return None
     fault = "parse iterator v2 info failed: "
@@ -393,7 +391,7 @@ _COLLAPSES: Final = {
 
 
 def _collapse(scope: Any, field: FieldSchema, metric: Metric) -> Collapse | None:
-    """What `element_scope` says of how the found elements of a row are taken together; None where it says nothing."""
+    """Parse `element_scope`, which says how a row's element hits are combined. Return None if it is unset."""
     if not scope:
         return None
     if field.data_type is not DataType.ARRAY_OF_VECTOR or metric.compares_lists:
@@ -413,7 +411,7 @@ def _collapse(scope: Any, field: FieldSchema, metric: Metric) -> Collapse | None
 
 
 def _check_vector_list(request: SearchRequest, params: Mapping[str, object], metric: Metric) -> None:
-    """What cannot be asked of lists of vectors."""
+    """Reject search options that vector arrays do not support."""
     if "radius" in params and metric.compares_lists:
         raise RequestError("range search is not supported for vector array")
     if request.ids is not None:
@@ -423,7 +421,7 @@ def _check_vector_list(request: SearchRequest, params: Mapping[str, object], met
 
 
 def _check_hints(hint: str) -> None:
-    """How a filter is to be applied; the answer is the same."""
+    """Validate the filter hint, which does not affect the result."""
     if hint not in _HINTS:
         raise RequestError(f"Create Plan by expr failed:  => hints: {hint} not supported")
 
@@ -460,14 +458,14 @@ def _metric(asked: str, built: str) -> Metric:
 
 
 class MetricMismatchError(BadParameterError):
-    """1100: a search names another metric than the index."""
+    """Code 1100: the search's metric differs from the index's."""
 
     def __init__(self, expected: str, actual: str) -> None:
         super().__init__("metric type not match", expected=expected, actual=actual)
 
 
 def check_round_decimal(text: str) -> int:
-    """Decimals of scores, -1 for all."""
+    """Parse `round_decimal`: the decimal places of scores, or -1 for no rounding."""
     decimals = whole_number(text)
     if decimals is None or not -1 <= decimals <= 6:
         raise RequestError(f"round_decimal [{text}] is invalid, should be -1 or an integer in range [0, 6]")
@@ -475,20 +473,20 @@ def check_round_decimal(text: str) -> int:
 
 
 def words_wanted(request: SearchRequest) -> BadParameterError:
-    """For vectors that are asked where texts are searched."""
+    """Return the error for a vector query on a full-text field."""
     return BadParameterError(
         f"please provide varchar/text for BM25 Function based search, got {request.query_type.label}"
     )
 
 
 def query_bytes(request: SearchRequest) -> bytes:
-    """What tells its queries from others."""
+    """Return bytes that identify the request's queries."""
     queries = request.queries
     return queries.tobytes() if queries.dtype != object else msgspec.msgpack.encode(queries.tolist())
 
 
 def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
-    """The query vectors in the field's storage dtype."""
+    """Validate the query vectors and return them in the field's storage dtype."""
     field, queries = plan.field, request.queries
     if field.holds_terms:
         raise words_wanted(request)
@@ -512,7 +510,7 @@ def checked_queries(plan: SearchPlan, request: SearchRequest) -> np.ndarray:
             f"vector dimension mismatch, expected vector size(byte) {width * queries.dtype.itemsize}, "
             f"actual {queries[:1].nbytes}."
         )
-    # A finite square proves that all numbers are finite, and of one vector it is quicker than to look at them.
+    # A finite squared norm proves that all values are finite, and for one vector it is the faster check.
     is_one = kind is DataType.FLOAT_VECTOR and len(queries) == 1
     if not (is_one and isfinite(np.vdot(queries, queries))):
         check_finite_vectors(queries, kind)
@@ -536,7 +534,7 @@ def _check_lists(field: FieldSchema, queries: np.ndarray) -> None:
 
 
 def _sparse_queries(field: FieldSchema, queries: np.ndarray) -> np.ndarray:
-    """Rows of entries, checked as stored rows are, in the layout that crosses to the shards."""
+    """Validate sparse queries like stored rows, and pack them for the shards."""
     rows = queries.tolist()
     checked_values(field, Column(pa.array(rows, pa.large_binary())))
     return packed_queries(rows)

@@ -1,15 +1,15 @@
-"""Opening the ports by URL: where metadata, objects and the log live.
+"""Opens the meta store, the object store and the WAL by URL.
 
     meta     etcd://[USER:PASSWORD@]HOST:PORT[,HOST:PORT…]/PREFIX     etcds:// for TLS
-             sqlite:///absolute/path/meta.db                          one process
-    objects  see `app.places`
-    log      store://                                                 on the object store
-             kafka://HOST:PORT[,HOST:PORT…]/PREFIX                    on topics PREFIX-elanus-dml_0 and so on
-             pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX               the same; pulsar+ssl:// for TLS
+             sqlite:///absolute/path/meta.db                          for a single process
+    objects  see `object_store_urls`
+    WAL      store://                                                 in the object store
+             kafka://HOST:PORT[,HOST:PORT…]/PREFIX                    in topics PREFIX-elanus-dml_0 and so on
+             pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX               likewise; pulsar+ssl:// for TLS
 
-Credentials and endpoints come from the usual environment variables: ETCDCTL_USER (user:password), ETCDCTL_CACERT,
-ETCDCTL_CERT and ETCDCTL_KEY (PEM files) for etcd, the client's own properties for Kafka (KAFKA_SECURITY_PROTOCOL is
-security.protocol, and so on, see `wal.kafka_settings`), those of its `client.conf` for Pulsar (`wal.pulsar_settings`).
+Credentials and endpoints come from the usual environment variables. etcd: ETCDCTL_USER (user:password), and the PEM
+files ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY. Kafka: the client's properties, such as KAFKA_SECURITY_PROTOCOL for
+security.protocol (`wal.mq.kafka_settings`). Pulsar: the properties of its `client.conf` (`wal.mq.pulsar_settings`).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Mapping
 from urllib.parse import SplitResult, unquote
 
 from elanus.app.config.object_store_urls import StoreUrlError, path_of, split_url
-from elanus.app.config.object_store_urls import open_objects as open_objects  # offered here, too
+from elanus.app.config.object_store_urls import open_objects as open_objects  # re-exported
 from elanus.app.config.object_store_urls import remote_location as remote_location
 from elanus.app.config.object_store_urls import same_log as same_log
 from elanus.base.errors import StorageError
@@ -40,7 +40,10 @@ from elanus.wal.object_store.log import ObjectLog
 
 
 async def open_meta(runtime: Runtime, url: str, environment: Mapping[str, str]) -> MetaStore:
-    """The meta store behind a URL. StoreUrlError, StoreRefusesError, UnavailableError, InUseError, StorageError."""
+    """Open the meta store at a URL.
+
+    Raises StoreUrlError, StoreRefusesError, UnavailableError, InUseError or StorageError.
+    """
     parts = split_url(url)
     if is_etcd(url):
         return await _open_etcd(runtime, await etcd_options(runtime, url, environment))
@@ -50,7 +53,7 @@ async def open_meta(runtime: Runtime, url: str, environment: Mapping[str, str]) 
 
 
 async def _open_etcd(runtime: Runtime, options: Options) -> MetaStore:
-    """An etcd that takes us as we are."""
+    """Open etcd. Raises StoreRefusesError if it rejects this client's credentials or configuration."""
     try:
         return await open_etcd(runtime, options)
     except StorageError as refusal:
@@ -60,8 +63,10 @@ async def _open_etcd(runtime: Runtime, options: Options) -> MetaStore:
 def open_log(
     runtime: Runtime, url: str, objects: ObjectStore, environment: Mapping[str, str] = os.environ
 ) -> SharedLog:
-    """The log behind a URL, on an object store that was probed. StoreUrlError, StoreRefusesError. A broker is not asked
-    before the first pchannel is opened."""
+    """Create the WAL for a URL; `objects` must have been probed. Raises StoreUrlError or StoreRefusesError.
+
+    No broker is contacted until the first pchannel is opened.
+    """
     parts = split_url(url)
     if parts.scheme == "store":
         return ObjectLog(runtime, objects)
@@ -73,7 +78,7 @@ def open_log(
 
 
 def _pulsar_location(runtime: Runtime, url: SplitResult, environment: Mapping[str, str]) -> PulsarLocation:
-    """Where the topics behind a URL are, and how they are reached. StoreUrlError."""
+    """Resolve a Pulsar URL to its topics and client settings. Raises StoreUrlError."""
     file = environment.get("PULSAR_CLIENT_CONF", "")
     try:
         text = runtime.files.read(file).decode() if file else ""
@@ -85,7 +90,7 @@ def _pulsar_location(runtime: Runtime, url: SplitResult, environment: Mapping[st
 
 
 def kafka_location(url: str, environment: Mapping[str, str]) -> KafkaLocation:
-    """Where the topics behind a URL are, and how their brokers are reached. StoreUrlError."""
+    """Resolve a Kafka URL to its brokers, topic prefix and client settings. Raises StoreUrlError."""
     parts = split_url(url)
     prefix = parts.path.strip("/")
     if not parts.netloc or "@" in parts.netloc or not is_prefix(prefix):
@@ -98,12 +103,12 @@ def kafka_location(url: str, environment: Mapping[str, str]) -> KafkaLocation:
 
 
 def is_etcd(url: str) -> bool:
-    """Whether metadata are in an etcd. StoreUrlError."""
+    """Return whether the URL is an etcd URL. Raises StoreUrlError if it is malformed."""
     return split_url(url).scheme in ("etcd", "etcds")
 
 
 async def etcd_options(runtime: Runtime, url: str, environment: Mapping[str, str]) -> Options:
-    """How the etcd behind a URL is reached. StoreUrlError."""
+    """Resolve an etcd URL to its connection options. Raises StoreUrlError."""
     parts = split_url(url)
     credentials, _, hosts = parts.netloc.rpartition("@")
     credentials = unquote(credentials) or environment.get("ETCDCTL_USER", "")

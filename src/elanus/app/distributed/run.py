@@ -1,7 +1,7 @@
-"""`elanus run`: one role of a cluster in this process, or a proxy in several, on one port.
+"""`elanus run`: runs one cluster role in this process, or several proxy processes on one port.
 
-Each of these is a proxy of the cluster like any other, with an id, a lease and an address for its peers. The first one
-has the port for probes, and tells there what all of them measure.
+Each such process is an ordinary proxy with its own id, lease and peer address. The first one serves the metrics port,
+where it reports the metrics of all of them.
 """
 
 from __future__ import annotations
@@ -34,8 +34,7 @@ PORT_MAX: Final = 65535
 
 
 def run_role(role_name: str, settings: Settings, *, ends_with_input: bool, complaints: TextIO | None) -> NoReturn:
-    """Be one process of that role, or keep several, to the end. Why it ended is written to `complaints` (standard
-    error)."""
+    """Run the role in one or several processes until exit. Fatal errors go to `complaints` (default: stderr)."""
     if role_name == "proxy":
         try:
             count = proxy_count(settings)
@@ -50,10 +49,10 @@ def run_role(role_name: str, settings: Settings, *, ends_with_input: bool, compl
 
 
 def proxy_count(settings: Settings) -> int:
-    """How many processes serve clients on the port of a proxy. SettingsError."""
+    """Return the number of processes that serve a proxy's port. Raises SettingsError."""
     port, asked = settings.cluster.port, settings.server.processes
     if port and not asked:
-        return 1  # Others may reach that port alone.
+        return 1  # Peers may be able to reach only that one port.
     count = process_count(settings)
     if port + count - 1 > PORT_MAX:
         raise SettingsError(f"{count} processes take as many ports for their peers: cluster.port = {port} is too high")
@@ -63,7 +62,7 @@ def proxy_count(settings: Settings) -> int:
 def _serve(
     role_name: str, settings: Settings, companion: Companion, complaints: TextIO | None, seat: Seat | None = None
 ) -> NoReturn:
-    """One process, which says on standard output where it is."""
+    """Run one process, which announces its address on standard output."""
     started: list[Node] = []
 
     async def start(tree: Settings) -> Node:
@@ -83,7 +82,7 @@ def _serve(
 
 
 class _Proxies:
-    """The proxies of one port."""
+    """The proxy processes that share one port."""
 
     def __init__(self, settings: Settings, count: int, complaints: TextIO | None, *, ends_with_input: bool) -> None:
         self._settings = settings
@@ -93,11 +92,11 @@ class _Proxies:
         self._keeper = ProcessKeeper(self._others, ends_with_input=ends_with_input)
 
     def keep(self) -> NoReturn:
-        """Start them, and again whenever one has ended, until all are to end."""
+        """Start the processes and restart any that exit, until shutdown."""
         self._keeper.run(self._process(1))
 
     def _others(self, _: bytes) -> list[KeptProcess]:
-        # Whoever ends from now on comes back: that is for the journal, not for who waits to hear why all ended.
+        # From now on a failed process is restarted, so its error goes to the log rather than to the supervisor.
         self._complaints = None
         return [self._process(number) for number in range(2, self._count + 1)]
 
@@ -109,7 +108,7 @@ class _Proxies:
         _serve("proxy", self._settings_of(number), beside, self._complaints, self._seats[number])
 
     def _settings_of(self, number: int) -> Settings:
-        """The ports for peers follow one another, and each has a socket of its own."""
+        """Return one process's settings: consecutive peer ports, and a separate Unix socket for each."""
         server, cluster = self._settings.server, self._settings.cluster
         unix_path = f"{cluster.unix_path}-{number}" if cluster.unix_path else ""
         return replace(

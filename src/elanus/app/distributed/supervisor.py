@@ -1,10 +1,11 @@
-"""`elanus up`: a local cluster under one supervisor that starts, watches, restarts and stops the role processes.
+"""`elanus up`: a local cluster under a supervisor that starts, monitors, restarts and stops the role processes.
 
-Each process is an `elanus run --supervised`. It ends when the supervisor does, however that comes: its standard input
-is a pipe from here, and it leaves when that closes. A process that dies is started again, after a pause that doubles
-while it keeps dying. One that has never served and ends because its settings or libraries are wrong ends the cluster
-instead: every start would end the same way, and so would the others'. An etcd of our own is watched in the same way.
-The stop goes from those who ask to those who are asked: proxies, coordinators, workers, and last that etcd.
+Each process is an `elanus run --supervised`. It exits whenever the supervisor does, because its standard input is a
+pipe from the supervisor. A crashed process is restarted with exponential backoff. If one exits before ever serving
+because of invalid settings or missing libraries, the whole cluster stops instead, since every restart, and every other
+process, would fail the same way. A bundled etcd is supervised likewise.
+
+Shutdown goes from callers to callees: proxies, coordinators, worker nodes, and finally etcd.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ STOP_S_MAX = 20.0
 ETCD_READY_S_MAX = 30.0
 STOP_ORDER = (("proxy",), ("coordinator",), ("streaming", "query", "data"))
 NO_ETCD = (
-    "a cluster needs etcd for its metadata, and none is installed: apt-get install etcd-server, or put the program "
-    "etcd, 3.5.5 or later, on the path; or name a running one with --meta etcd://HOST:PORT/PREFIX"
+    "a cluster needs etcd for its metadata, and none is installed: apt-get install etcd-server, or put "
+    "etcd 3.5.5 or later on the PATH, or point to a running one with --meta etcd://HOST:PORT/PREFIX"
 )
 
 Say = Callable[[str], object]
@@ -43,9 +44,11 @@ Say = Callable[[str], object]
 
 @dataclass(frozen=True)
 class Plan:
-    """What to run: how many of each role, the shared stores, the folder for what is local, and flags for every process.
-    `port`: of the first proxy, the others follow; 0: free ones. `processes`: that serve each of these ports.
-    `sockets`: a folder for Unix sockets, on which the other roles listen; None: they listen where the flags say."""
+    """What to run: the node count per role, the shared stores, the local directory, and flags for every process.
+
+    `port`: the first proxy's port, which the others follow; 0 picks free ones. `processes`: processes per proxy port.
+    `sockets`: a directory for the other roles' Unix sockets; if None, they listen where the flags say.
+    """
 
     counts: dict[str, int]
     meta: str
@@ -58,7 +61,7 @@ class Plan:
 
 
 class Child:
-    """One process, started as often as it dies."""
+    """A child process that is restarted whenever it exits."""
 
     def __init__(self, role: str, name: str, command: Sequence[str], say: Say) -> None:
         self.role = role
@@ -72,7 +75,7 @@ class Child:
         self._reason = ""
 
     async def keep(self) -> None:
-        """Run it, again and again, until `stop`. SettingsError, in its words, when it can never serve as it is."""
+        """Run and restart the process until `stop`. Raises SettingsError, with its message, if it can never serve."""
         pause_s = PAUSE_S_MIN
         while not self._stopping.is_set():
             started_s = time.monotonic()
@@ -108,7 +111,7 @@ class Child:
         return await process.wait()
 
     async def stop(self) -> None:
-        """SIGTERM, then, after `STOP_S_MAX`, SIGKILL."""
+        """Send SIGTERM, then SIGKILL after `STOP_S_MAX`."""
         self._stopping.set()
         process = self._process
         if process is None or process.returncode is not None:
@@ -122,8 +125,10 @@ class Child:
 
 
 class OwnEtcd(Child):
-    """An etcd, which says nothing and writes to a log file. It ends with this process, where the system can see to it
-    (Linux); elsewhere it outlives a supervisor that is killed, and has to be ended by hand."""
+    """A supervised etcd, whose output goes to a log file.
+
+    On Linux it dies with this process. Elsewhere it outlives a killed supervisor and must be stopped manually.
+    """
 
     def __init__(self, command: Sequence[str], log: Path, say: Say) -> None:
         super().__init__("etcd", "etcd", command, say)
@@ -142,14 +147,13 @@ class OwnEtcd(Child):
 
 
 def tell(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
-    """Send a signal to a child. `Process.send_signal` looks first whether it has ended, and so takes its exit code away
-    from who waits for it."""
+    """Send a signal to a child. `Process.send_signal` polls first, which can steal the exit code from a waiter."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(process.pid, number)
 
 
 def children(plan: Plan, say: Say) -> list[Child]:
-    """The role processes of a plan, not yet started."""
+    """Return the plan's role processes, not yet started."""
     made = []
     for role, count in plan.counts.items():
         for number in range(1, count + 1):
@@ -167,7 +171,7 @@ def children(plan: Plan, say: Say) -> list[Child]:
 
 
 def holds_sockets(folder: Path) -> bool:
-    """Whether Unix sockets can be in the folder, which is made. Some file systems that machines share have none."""
+    """Create the directory and return whether it supports Unix sockets; some shared file systems do not."""
     folder.mkdir(mode=0o700, exist_ok=True)
     path = folder / "probe"
     path.unlink(missing_ok=True)
@@ -181,7 +185,7 @@ def holds_sockets(folder: Path) -> bool:
 
 
 async def supervise(plan: Plan, say: Say) -> None:
-    """Run the plan until SIGTERM or SIGINT. SettingsError: a role cannot serve with what it was given."""
+    """Run the plan until SIGTERM or SIGINT. Raises SettingsError if a role's settings are unusable."""
     asked = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -203,9 +207,9 @@ async def supervise(plan: Plan, say: Say) -> None:
         await asyncio.gather(*keeping)
 
 
-# --- an etcd of our own ---------------------------------------------------------------------------------------------
+# --- the supervised etcd --------------------------------------------------------------------------------------------
 def find_etcd() -> str:
-    """The etcd program: on the path, or beside this Python. SettingsError says how to get one."""
+    """Find etcd on the PATH or next to this Python. Raises SettingsError with installation advice."""
     beside = Path(sys.executable).with_name("etcd")
     found = shutil.which("etcd") or (str(beside) if beside.exists() else "")
     if not found:
@@ -214,7 +218,7 @@ def find_etcd() -> str:
 
 
 async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, say: Say) -> Plan:
-    """Start an etcd with its data in the plan's folder, ended after everything else. UnsafeEtcdError."""
+    """Start an etcd with its data in the plan's directory, to be stopped last. Raises UnsafeEtcdError."""
     program = find_etcd()
     check_version(await _version_of(program))
     folder = plan.folder / "etcd"
@@ -237,7 +241,7 @@ async def _with_etcd(plan: Plan, stack: contextlib.AsyncExitStack, say: Say) -> 
 
 
 async def _version_of(program: str) -> str:
-    """What an etcd says of itself: `etcd Version: 3.4.23` and more lines."""
+    """Return etcd's version, from the first line of `--version`: `etcd Version: 3.4.23`."""
     asked = await asyncio.create_subprocess_exec(program, "--version", stdout=asyncio.subprocess.PIPE)
     said, _ = await asked.communicate()
     return said.decode(errors="replace").partition("\n")[0].rpartition(" ")[2]
@@ -261,9 +265,9 @@ async def _wait_listening(port: int, etcd: OwnEtcd) -> None:
             continue
         writer.close()
         return
-    raise UnavailableError("the etcd that was started does not answer; its log is etcd.log in the data folder")
+    raise UnavailableError("the etcd that was started does not answer; see etcd.log in the data directory")
 
 
 def flag_words(flags: Iterable[tuple[str, str]]) -> tuple[str, ...]:
-    """`--flag value` for each pair."""
+    """Flatten (flag, value) pairs into command-line arguments."""
     return tuple(word for flag, value in flags for word in (flag, value))

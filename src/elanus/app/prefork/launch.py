@@ -1,7 +1,7 @@
-"""`elanus serve` in several processes on one port: one owns the store, and the others mirror it.
+"""Multi-process `elanus serve` on one port: a primary process owns the store, and the others are read workers.
 
-An owner that was killed comes back, and its mirrors with it, as they are nothing without it. One that ends by itself
-has said why, and ends all.
+A killed primary is restarted together with its workers, which cannot run without it. A primary that exits by itself has
+reported why, and stops all processes.
 """
 
 from __future__ import annotations
@@ -27,16 +27,18 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.system import available_cores
 
 CORES_MIN: Final = 4
-"""From so many on there is by itself one process for every two cores."""
+"""With at least this many cores, the default is one process per two cores."""
 PROCESS_BYTES_MIN: Final = 512 * MIB
 """The automatic process count leaves each process at least this much of the memory budget."""
 AUTOMATIC_MAX: Final = 8
-"""Every write is applied in every process, so that more of them pay only for who mostly reads."""
+"""Every process applies every write, so more processes help only read-heavy workloads."""
 
 
 def serve_together(settings: Settings, ready: Callable[[Running], None]) -> None:
-    """Serve in several processes, and leave with the owner's exit code; returns when there is to be but one. `ready` is
-    told, in the owner's process, when clients can call. SettingsError, StorageError, InUseError."""
+    """Serve with several processes and exit with the primary's code. Returns immediately if one process suffices.
+
+    `ready` is called in the primary once clients can connect. Raises SettingsError, StorageError or InUseError.
+    """
     count = process_count(settings)
     if count == 1:
         return
@@ -44,8 +46,10 @@ def serve_together(settings: Settings, ready: Callable[[Running], None]) -> None
         folder = runtime_folder(os.path.realpath(settings.storage.data))
     except (OSError, StorageError) as error:
         if settings.server.processes:
-            raise StorageError(f"several processes need a folder for sockets: {error}") from error
-        sys.stderr.write(f"{COMPLAINT}warning: one process serves, for want of a folder for sockets: {error}\n")
+            raise StorageError(f"several processes need a directory for sockets: {error}") from error
+        sys.stderr.write(
+            f"{COMPLAINT}warning: one process serves, because there is no directory for sockets: {error}\n"
+        )
         return
     with shared_port(settings.server) as port:
         settings = msgspec.structs.replace(settings, server=msgspec.structs.replace(settings.server, port=port))
@@ -56,7 +60,7 @@ def serve_together(settings: Settings, ready: Callable[[Running], None]) -> None
 
 
 def _mirrors(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
-    """What joins the owner, which has told where. The port for probes is the owner's."""
+    """Return the workers that join the primary at the address in `told`. Only the primary has a metrics port."""
     owner = msgspec.json.decode(told, type=StoreOwner)
     server = msgspec.structs.replace(settings.server, metrics_port=-1)
     settings, beside = msgspec.structs.replace(settings, server=server), Companion(lambda _: None, forever)
@@ -67,7 +71,7 @@ def _mirrors(settings: Settings, count: int, told: bytes) -> list[KeptProcess]:
 
 
 def process_count(settings: Settings) -> int:
-    """How many processes are to serve. SettingsError when there can be but one and more are asked for."""
+    """Return the number of serving processes. Raises SettingsError if several are requested but impossible."""
     server, asked = settings.server, settings.server.processes
     why = ""
     if sys.platform != "linux":

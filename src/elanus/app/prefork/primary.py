@@ -1,4 +1,4 @@
-"""What a standalone server needs so that other processes can serve its store, too, as mirrors."""
+"""The parts of a standalone server that let read workers serve its store."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from elanus.wal.worker_feed import FedLog
 
 
 class StoreOwner(msgspec.Struct, frozen=True):
-    """Where mirrors find the owner of a store: the address of its roles, and the folder for sockets."""
+    """Where workers find the primary: the address of its roles, and the socket directory."""
 
     address: str
     cluster_id: str
@@ -29,18 +29,18 @@ class StoreOwner(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Hosting:
-    """ReadWorkers are wanted. `folder`: a private one for sockets; `tell`: hears where they can join."""
+    """Enables read workers. `folder` is a private socket directory; `tell` receives the primary's address."""
 
     folder: str
     tell: Callable[[StoreOwner], None]
 
     def host(self, host: Host, settings: Settings, context: ProcessContext, cluster_id: str) -> HostedReadWorkers:
-        """Before the roles are made; they are to stand on the `context` of what this gives."""
+        """Set up worker support. The roles must then be created from the result's `context`."""
         return HostedReadWorkers(self, host, settings, context, cluster_id)
 
 
 class HostedReadWorkers:
-    """Those of one server."""
+    """A primary's connection to its read workers."""
 
     def __init__(
         self, hosting: Hosting, host: Host, settings: Settings, context: ProcessContext, cluster_id: str
@@ -56,7 +56,7 @@ class HostedReadWorkers:
         self.mirrors = ReadWorkers(context.runtime, context.events, manifests, log, self._transport)
 
     async def open(self, roles: AllRoles) -> None:
-        """Let mirrors join."""
+        """Start accepting workers."""
         self.mirrors.start(roles.coordinator.leader.peers, controls_access=self._settings.access.enabled)
         offered: dict[type, object] = {
             Origin: self.mirrors,
@@ -67,10 +67,10 @@ class HostedReadWorkers:
         self._hosting.tell(StoreOwner(address, self._cluster_id, self._hosting.folder))
 
     def metrics(self, own: bytes) -> bytes:
-        """Those of all processes; mirrors' have a label `process`, and are some seconds old."""
+        """Return all processes' metrics. The workers' have a `process` label and are a few seconds old."""
         return merged(own, self.mirrors.metrics())
 
     async def close(self, patience_s: float) -> None:
-        """ReadWorkers are told to stop by whoever started them: let them end first."""
+        """Wait for the workers, which the parent process stops, and then close the transport."""
         await self.mirrors.until_left(patience_s)
         await self._transport.close()

@@ -1,12 +1,12 @@
-"""Keeps several processes that serve as one, and starts again what ends.
+"""A prefork process pool: runs several processes as one server, and restarts those that exit.
 
-The process that was started loads everything and then only waits. The others are forked from it, so that they share the
-memory of what is loaded, and can be forked again at any time: no thread or event loop ever runs here. They end with it,
-however it ends (Linux sees to that), and so what they hold is free.
+The parent imports everything and then only waits. The children are forked from it, so they share the loaded memory, and
+can be forked again at any time because the parent never runs a thread or an event loop. Linux kills them when the
+parent exits for any reason, which releases what they hold.
 
-One of them is first. Once it serves, the others are started, so that what keeps all of them from serving is said once.
-One that ends comes back after a pause that doubles while it keeps ending. One that fails while no other is there has
-said why, and ends all. So does the first one, whatever makes it leave, where the others are nothing without it.
+One child starts first, and the others only once it serves, so that a startup error is reported once. A child that exits
+is restarted with exponential backoff. If one fails while no other is running, it has reported why, and the whole pool
+exits. The same holds whenever the first child exits by itself, if the others depend on it.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ PAUSE_S_MIN: Final = 0.2
 PAUSE_S_MAX: Final = 30.0
 STEADY_S: Final = 10.0
 PIPE_BYTES: Final = 4096
-"""What a pipe takes, and gives, in one piece."""
+"""The size of an atomic pipe write or read."""
 HANDLED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 
 
 @dataclass(slots=True)
 class KeptProcess:
-    """A process to keep: `begin` is what it does. `pid` 0: it does not run now, and is due at `due_s`."""
+    """A supervised process that runs `begin`. If `pid` is 0, it is not running and starts at `due_s`."""
 
     name: str
     begin: Callable[[], NoReturn]
@@ -48,20 +48,23 @@ class KeptProcess:
     pause_s: float = PAUSE_S_MIN
 
     def signal(self, number: signal.Signals) -> None:
-        """Send it if the process is there."""
+        """Send a signal if the process is running."""
         if self.pid:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 
 
 class ProcessKeeper:
-    """See the module's head."""
+    """The parent process, which forks, monitors and stops the children."""
 
     def __init__(
         self, others: Callable[[bytes], list[KeptProcess]], *, need_first: bool = False, ends_with_input: bool = False
     ) -> None:
-        """`others` makes those, of what the first one tells. `need_first`: they are nothing without it, and so end and
-        begin with it. `ends_with_input`: the end of standard input is a signal to stop."""
+        """`others` creates the remaining processes from the first one's announcement.
+
+        `need_first`: they depend on the first, and stop and restart with it. `ends_with_input`: stop when standard
+        input is closed.
+        """
         self._others = others
         self._need_first = need_first
         self._ends_with_input = ends_with_input
@@ -70,15 +73,15 @@ class ProcessKeeper:
         self._reading, self._writing = os.pipe()
         os.set_blocking(self._reading, False)
         self._stopped_s = 0.0
-        """When all were asked to end; 0: they are to stay."""
+        """When shutdown was requested, or 0."""
         self._code = 0
 
     def tell(self, what: bytes) -> None:
-        """In one of the processes: it serves. `what` says how others find it."""
+        """Announce, from a child, that it is serving. `what` tells the others how to reach it."""
         os.write(self._writing, what)
 
     def run(self, first: KeptProcess) -> NoReturn:
-        """Keep the processes until all are to end; leaves with the exit code that says how it went."""
+        """Supervise the processes until shutdown, then exit with the resulting code."""
         self._processes = [first]
         woken, waking = os.pipe()
         os.set_blocking(waking, False)
@@ -86,7 +89,7 @@ class ProcessKeeper:
         signal.set_wakeup_fd(waking, warn_on_full_buffer=False)
         for number in HANDLED:
             signal.signal(number, self._asked if number != signal.SIGCHLD else lambda *_: None)
-        # What each of them would load at its start.
+        # Preload what every child would load at startup.
         library()
         messages()
         gc.collect()
@@ -114,7 +117,7 @@ class ProcessKeeper:
     def _start_due(self) -> None:
         now_s = time.monotonic()
         for process in self._processes:
-            # A signal has to find either no process or one that is known, and none of the handlers in a new one.
+            # Block signals, so that a handler sees either no child or a recorded one, and never runs in the child.
             signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
             if not process.pid and process.due_s <= now_s and not self._stopped_s:
                 process.started_s = now_s
@@ -147,14 +150,14 @@ class ProcessKeeper:
             os._exit(EXIT_FAILED)
 
     def _bring_others(self) -> None:
-        with suppress(BlockingIOError):  # It has ended since.
+        with suppress(BlockingIOError):  # The child has exited meanwhile.
             told = os.read(self._reading, PIPE_BYTES)
             if len(self._processes) == 1:
                 self._processes += self._others(told)
 
-    # --- ending -----------------------------------------------------------------------------------------------------
+    # --- shutdown ---------------------------------------------------------------------------------------------------
     def _asked(self, _number: int, _frame: object) -> None:
-        """The first signal asks all to end; a second one ends them."""
+        """Stop gracefully on the first signal, and kill all children on a second."""
         if not self._stopped_s:
             self._stop()
         elif time.monotonic() - self._stopped_s > SAME_SIGNAL_S:
@@ -163,7 +166,7 @@ class ProcessKeeper:
             leave(EXIT_CUT)
 
     def _stop(self) -> None:
-        """Ask all to end, once."""
+        """Send SIGTERM to all children, once."""
         if not self._stopped_s:
             self._stopped_s = time.monotonic()
             for process in self._processes:
@@ -190,7 +193,7 @@ class ProcessKeeper:
             self._end_others()
         if self._stopped_s:
             if is_first or not self._need_first:
-                # SIGTERM itself ends only who has not begun.
+                # SIGTERM itself kills only a child that has not started yet.
                 self._code = max(self._code, code if code >= 0 or code == -signal.SIGTERM else EXIT_CUT)
             return
         has_said_why = code > 0 or (code == 0 and self._need_first)
@@ -201,7 +204,7 @@ class ProcessKeeper:
         process.pause_s = min(2 * process.pause_s, PAUSE_S_MAX)
 
     def _end_others(self) -> None:
-        """Before anything else happens: what they serve may be outdated from now on."""
+        """Kill the dependent processes immediately, since what they serve may now be stale."""
         others = [one for one in self._processes[1:] if one.pid]
         del self._processes[1:]
         for process in others:
@@ -210,4 +213,4 @@ class ProcessKeeper:
             with suppress(ChildProcessError):
                 os.waitpid(process.pid, 0)
         with suppress(BlockingIOError):
-            os.read(self._reading, PIPE_BYTES)  # where the first one was to be found
+            os.read(self._reading, PIPE_BYTES)  # discard the first process's stale address

@@ -1,8 +1,8 @@
-"""A port on which several processes listen, kept for them while they come and go.
+"""Reserves a port for several processes that start and stop independently.
 
-Linux spreads connections over all sockets that listen on a port if the same user opened each with SO_REUSEPORT. In that
-way two servers could share a port by mistake. So it is first taken as a server takes it that shares nothing, and then
-kept by sockets that never listen: processes may join them, another server may not.
+Linux distributes connections over all sockets that the same user has bound to a port with SO_REUSEPORT, so two servers
+could share a port by accident. The port is therefore first bound exclusively, and then held by sockets that never
+listen. This server's processes can join them, but another server cannot.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from elanus.wire.serving.addresses import taken
 
 @contextmanager
 def shared_port(server: ServerSettings) -> Iterator[int]:
-    """The port of these settings (0: a free one), on every address that the host stands for. InUseError."""
+    """Reserve and yield the configured port (0: a free one) on all of the host's addresses. Raises InUseError."""
     host, port = server.host.strip("[]"), server.port
     with ExitStack() as stack:
         try:
@@ -39,12 +39,12 @@ def shared_port(server: ServerSettings) -> Iterator[int]:
 
 
 def _kept(alone: socket.socket) -> socket.socket:
-    """A socket that does not listen, on the port of one that does."""
+    """Return a non-listening socket bound to the same port as the listening socket `alone`."""
     alone.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     made = socket.socket(alone.family)
     if alone.family == socket.AF_INET6:
         made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-    # Connections of an earlier server may linger on the port; afterwards, this would let others in.
+    # SO_REUSEADDR is needed for an earlier server's lingering connections, but left on it would admit other servers.
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     made.bind(alone.getsockname())

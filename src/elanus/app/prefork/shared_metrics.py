@@ -1,7 +1,7 @@
-"""How processes that share a port tell one another what they measure, so that one of them can show all.
+"""Shares metrics between the processes of one port, so that one of them can report all.
 
-Each has a page of memory that all of them see, made before they are forked. A page is left out while it is being
-written, and once its process has not written for a while.
+Each process has a shared memory page, created before forking. A page is ignored while it is being written, and once its
+process has not written it for a while.
 """
 
 from __future__ import annotations
@@ -13,35 +13,35 @@ from collections.abc import Mapping
 from typing import Final
 
 TELL_S: Final = 2.0
-"""Between two writings."""
+"""Interval between writes."""
 SILENCE_S_MAX: Final = 4 * TELL_S
 PAGE_BYTES_MAX: Final = 1 << 20
-"""What is more is cut off. Only what is written takes memory."""
+"""Longer metrics are truncated. Only the written part uses memory."""
 _HEAD: Final = struct.Struct("<dII")
-"""When a page was written, by the machine's own clock; its length; its checksum."""
+"""A page's header: write time (monotonic clock), length and checksum."""
 
 
 class Seat:
-    """The place of one of these processes, numbered from 1 on."""
+    """One process's access to the shared pages. Processes are numbered from 1."""
 
     def __init__(self, number: int, pages: Mapping[int, mmap.mmap]) -> None:
         self.number = number
         self._pages = pages
 
     def write(self, metrics: bytes, now_s: float) -> None:
-        """Put whole lines in place of the last ones."""
+        """Replace this process's page, truncating to whole lines."""
         metrics = metrics[: PAGE_BYTES_MAX - _HEAD.size].rpartition(b"\n")[0]
         page = self._pages[self.number]
         page[_HEAD.size : _HEAD.size + len(metrics)] = metrics
         page[: _HEAD.size] = _HEAD.pack(now_s, len(metrics), zlib.crc32(metrics))
 
     def others(self, now_s: float) -> dict[str, bytes]:
-        """What each other process has written, by its number."""
+        """Return the other processes' metrics, by process number."""
         return {str(number): _read(page, now_s) for number, page in self._pages.items() if number != self.number}
 
 
 def seats(count: int) -> dict[int, Seat]:
-    """Those of so many processes, by number."""
+    """Create the pages for `count` processes, and return their seats by number."""
     pages = {number: mmap.mmap(-1, PAGE_BYTES_MAX) for number in range(1, count + 1)}
     return {number: Seat(number, pages) for number in pages}
 

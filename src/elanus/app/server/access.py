@@ -1,4 +1,4 @@
-"""Access control, as the settings want it, for the server that clients speak to."""
+"""Sets up authentication and RBAC on the client listener, according to the settings."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from elanus.wire.auth.authorize import AccessGate
 
 WELL_KNOWN: Final = "Milvus"
 SALT_TOKENS: Final = 2
-"""Of eight bytes each."""
+"""Each token has eight bytes."""
 
 
 async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: Host, settings: Settings) -> None:
-    """Put a gate before every call. SettingsError when everybody would have the key."""
+    """Require authorization for every call. Raises SettingsError if root has the default password on an open port."""
     runtime = host.runtime
     if password := first_password(settings.access, os.environ):
         salt = bytes.fromhex("".join(runtime.random.token() for _ in range(SALT_TOKENS)))
@@ -32,25 +32,25 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
     root = proxy.rights().user(ROOT)
     if is_wide(settings.server) and root is not None and matches(WELL_KNOWN, root.password_hash):
         raise SettingsError(
-            f"root has the password that everybody knows, and other machines can reach {settings.server.host}: for a "
-            f"new store name a file with another one (access.root_password_file) or set {ROOT_PASSWORD_VARIABLE}; for "
-            "one that has users start with --host 127.0.0.1, change the password of root, and start again"
+            f"root has the default password, and other machines can reach {settings.server.host}. For a "
+            f"new store, set another password with access.root_password_file or {ROOT_PASSWORD_VARIABLE}; "
+            "for an existing one, start with --host 127.0.0.1, change the password of root, and restart"
         )
     wire.control_access(AccessGate(proxy, Logins(runtime)))
 
 
 def lets_everybody_in(settings: Settings) -> bool:
-    """Whether other machines can reach the port and nobody asks who they are."""
+    """Return whether other machines can reach the port without authenticating."""
     return is_wide(settings.server) and not settings.access.enabled and not settings.server.tls_authority
 
 
 def is_wide(server: ServerSettings) -> bool:
-    """Whether other machines can reach the port."""
+    """Return whether other machines can reach the port."""
     return not server.unix_path and not is_loopback(server.host)
 
 
 def first_password(access: AccessSettings, environment: Mapping[str, str]) -> str:
-    """What root is to have in a new store; empty where nothing is said. SettingsError."""
+    """Return the configured initial password of root, or an empty string. Raises SettingsError."""
     password, source = environment.get(ROOT_PASSWORD_VARIABLE, ""), ROOT_PASSWORD_VARIABLE
     if access.root_password_file:
         source = f"access.root_password_file = {access.root_password_file}"

@@ -1,4 +1,4 @@
-"""Until when the certificates of a process hold, in words for its operator."""
+"""Warnings about certificates that expire soon or have expired."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from typing import Final
 
 DAY_MS: Final = 86_400_000
 WARNED_MS: Final = 30 * DAY_MS
-"""Before a certificate ends."""
+"""How long before expiry the warnings start."""
 
 
 def date(at_ms: int) -> str:
-    """A day, for people."""
+    """Format a time as a UTC date."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d")
 
 
 def warnings(ends_ms: Mapping[str, int], now_ms: int) -> tuple[str, ...]:
-    """What there is to say of certificates that end soon, or have; `ends_ms`: by the setting that names the file."""
+    """Return warnings for expiring and expired certificates. `ends_ms` is keyed by the setting that names the file."""
     return tuple(_warning(setting, at_ms, now_ms) for setting, at_ms in ends_ms.items() if at_ms < now_ms + WARNED_MS)
 
 

@@ -1,8 +1,8 @@
-"""One id for a meta store and an object store that belong together; nothing starts on a mismatch.
+"""The cluster id, which pairs a meta store with its object store. Nothing starts on a mismatch.
 
-The object store's copy is made first, by put-if-absent, and the meta store's from it, by compare-and-set: of many
-processes that start on empty stores at once, all end with one id. A meta store without an id over an object store with
-data is a meta store that was lost, or a foreign one.
+The object store's copy is created first, with put-if-absent, and the meta store's is copied from it with
+compare-and-set. Processes that start concurrently on empty stores thus agree on one id. A meta store without an id,
+paired with an object store that has data, was lost or belongs to another cluster.
 """
 
 from __future__ import annotations
@@ -20,24 +20,26 @@ from elanus.objects.store import ObjectExistsError, ObjectNotFoundError, ObjectS
 
 
 class MovedError(ElanusError):
-    """The store lives elsewhere. Nothing was started."""
+    """The store or its WAL has been moved elsewhere. Nothing was started."""
 
     code = 5
     action = Action.FIX_REQUEST
 
 
 class ForeignStoreError(CorruptedError):
-    """The metadata and the objects do not belong together: one of the two is another store's, or was lost."""
+    """The meta store and the object store do not belong together: one is from another cluster, or was lost."""
 
     action = Action.FIX_REQUEST
 
 
 async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectStore, *, meta_name: str) -> str:
-    """The cluster's id, made if both stores are new. ForeignStoreError, by `meta_name` (a file or an address), when
-    they name different stores; MovedError."""
+    """Return the cluster id, creating it if both stores are new.
+
+    Raises ForeignStoreError, naming `meta_name` (a file or an address), if the stores do not match, or MovedError.
+    """
     moved = await fetch(meta, Promoted, PROMOTED)
     if moved is not None:
-        raise MovedError(f"this store was moved to {moved.record.target}; what is here is a copy that starts no more")
+        raise MovedError(f"this store was moved to {moved.record.target}; the copy left here can no longer be started")
     stored = await fetch(meta, Cluster, CLUSTER)
     kept = await _kept(objects)
     if stored is None and not kept:
@@ -50,8 +52,8 @@ async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectSt
         stored = await fetch(meta, Cluster, CLUSTER)
     if stored is None:
         raise ForeignStoreError(
-            f"{meta_name} knows nothing of the data in the object store: it is another store's, or what it held is "
-            "lost (a cluster's is made again by `elanus rebuild`)"
+            f"{meta_name} knows nothing of the data in the object store: it belongs to another store, or "
+            "its contents were lost (for a cluster, run `elanus rebuild`)"
         )
     if stored.record.cluster_id != kept:
         raise ForeignStoreError(f"{meta_name} and objects/{paths.CLUSTER}.object name different stores")
@@ -59,12 +61,12 @@ async def settle_cluster_id(runtime: Runtime, meta: MetaStore, objects: ObjectSt
 
 
 async def settle_log(meta: MetaStore, url: str) -> None:
-    """See that a process is started on the log that the cluster has; a new cluster has this one. MovedError."""
+    """Check that `url` is the cluster's WAL, recording it for a new cluster. Raises MovedError otherwise."""
     if await fetch(meta, LogRecord, LOG) is None and not await meta.range(PCHANNELS):
         with suppress(ConflictError):
             await run(meta, create(LogRecord(url=url, known=(url,))))
     stored = await fetch(meta, LogRecord, LOG)
-    if stored is None:  # made before clusters noted it; a wrong log lacks what they replay
+    if stored is None:  # an older cluster; a wrong WAL then fails at replay
         return
     kept = stored.record
     if kept.elsewhere:

@@ -1,7 +1,7 @@
-"""The folder of a store: whose it is, and the right to write there.
+"""Identifies and locks a data directory.
 
-milvus-lite takes the same names for its stores (`./notes.db`). Opened as an empty store of the other kind, such a store
-would look lost to its owner, so Elanus refuses those of milvus-lite.
+milvus-lite uses the same kind of path for its stores (`./notes.db`). Opening one as an empty Elanus store would make
+its data look lost, so Elanus rejects them.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from elanus.base.errors import StorageError
 from elanus.base.process.directory_lock import FolderLock
 
 META_NAME: Final = "meta.db"
-"""The catalog: what makes a folder one of ours."""
+"""The catalog file, which identifies an Elanus data directory."""
 _LITE_FOLDER: Final = "collections"
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 
 
 def take_folder(folder: str) -> FolderLock:
-    """Lock the folder of a store, which is made if missing. InUseError; StorageError as `check_folder` says."""
+    """Lock a data directory, creating it if missing. Raises InUseError, or StorageError as `check_folder` does."""
     check_folder(folder)
     return FolderLock.acquire(folder, make=True)
 
 
 def is_of_milvus_lite(path: str) -> bool:
-    """Whether a store of that package lies there, of one of its two kinds."""
+    """Return whether the path is a milvus-lite store, in either of its two formats."""
     if os.path.isfile(path):
         with open(path, "rb") as file:
             return file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
@@ -33,7 +33,7 @@ def is_of_milvus_lite(path: str) -> bool:
 
 
 def check_folder(folder: str) -> None:
-    """StorageError, with whose it is and what to do, unless `folder` can be a store of Elanus or become one."""
+    """Raise StorageError, with advice, unless `folder` is or can become an Elanus data directory."""
     if os.path.isfile(folder):
         is_sqlite = is_of_milvus_lite(folder)
         whose = "an SQLite file, as milvus-lite 2 leaves" if is_sqlite else "a file"
@@ -46,6 +46,6 @@ def check_folder(folder: str) -> None:
 
 def _advice(packages: str) -> str:
     return (
-        f"Its data is whole, and {packages} open it. Choose another name here; 'elanus import' moves the data, where"
-        " these packages are installed."
+        f"Its data is intact, and {packages} open it. Choose another name here; 'elanus import' can copy "
+        "the data if these packages are installed."
     )

@@ -1,10 +1,10 @@
 """The metrics port: `/livez`, `/healthz` and `/metrics`.
 
-`/livez` says that the process's event loop turns. `/healthz` says that the server can serve; otherwise it answers 503
-with the reason. Either way it tells of certificates that expire soon. `/metrics` is Prometheus text. Probes may come at
-any rate and touch no role's state.
+`/livez` shows that the event loop is running. `/healthz` shows that the server can serve, or returns 503 with the
+reason; either way it lists certificates that expire soon. `/metrics` is Prometheus text. Probes may arrive at any rate
+and touch no role's state.
 
-The port is bound before the server starts, so that a taken one is refused by name before anything else happens.
+The port is bound before the server starts, so that a port conflict is reported before anything else happens.
 """
 
 from __future__ import annotations
@@ -22,18 +22,15 @@ LISTEN_BACKLOG = 128
 
 @dataclass(frozen=True)
 class Probes:
-    """What the port asks of the server."""
+    """The server's callbacks for the metrics port."""
 
-    fault: Callable[[], str]  # why the server cannot serve now; empty when it can
+    fault: Callable[[], str]  # why the server cannot serve, or empty
     metrics: Callable[[], bytes]  # Prometheus text
-    warnings: Callable[[], Sequence[str]] = tuple  # what its operator should see to, though it can serve
+    warnings: Callable[[], Sequence[str]] = tuple  # non-fatal warnings for the operator
 
 
 def bind(host: str, port: int, setting: str) -> socket.socket:
-    """A listening socket on `host`:`port`, refused by name when the port is taken.
-
-    Raises InUseError; `setting` names what to change.
-    """
+    """Return a socket listening on `host`:`port`. Raises InUseError, naming `setting`, if the port is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -50,8 +47,8 @@ def bind(host: str, port: int, setting: str) -> socket.socket:
 class HealthServer:
     """Serves the probes on an already listening socket until stopped.
 
-    The first probe waits in the socket's backlog while the HTTP libraries load, on a thread, so that a server that
-    nobody probes never loads them and one that is probed at once does not keep the database's callers waiting.
+    The HTTP libraries are imported on a thread when the first probe arrives, which waits in the socket's backlog. So an
+    unprobed server never loads them, and an early probe does not delay database calls.
     """
 
     def __init__(self, sock: socket.socket, probes: Probes) -> None:
@@ -78,13 +75,13 @@ class HealthServer:
 
     async def _serve(self) -> None:
         server = await asyncio.to_thread(http_server, self._probes)
-        # Not `Server.serve`: it takes over the process's signals, and wakes ten times a second for nothing.
+        # Not `Server.serve`, which takes over the process's signals and polls ten times a second.
         await server.startup(sockets=[self._sock])
         self._server = server
 
 
 def http_server(probes: Probes) -> Any:
-    """An uvicorn server, not yet started."""
+    """Return a uvicorn server that is not yet started."""
     import uvicorn
 
     config = uvicorn.Config(
@@ -104,7 +101,7 @@ def http_server(probes: Probes) -> Any:
 
 
 def application(probes: Probes) -> Any:
-    """The ASGI application of the port."""
+    """Return the port's ASGI application."""
     from starlette.applications import Starlette
     from starlette.requests import Request
     from starlette.responses import JSONResponse, PlainTextResponse, Response

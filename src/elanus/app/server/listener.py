@@ -1,4 +1,4 @@
-"""The server that Milvus clients speak to, as the settings want it."""
+"""Creates the listener for Milvus clients from the settings."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 ClientServer: TypeAlias = "HttpServer | GrpcServer"
 
 GRPC_SERVER: Final = "elanus.wire.serving.grpc_server"
-"""Loaded where the settings want it: nobody else waits for gRPC."""
+"""Imported only if the settings select it, so that other servers do not pay for loading gRPC."""
 LOOK_S: Final = 2.0
-"""Between looks at the certificate's files."""
+"""Interval between checks for changed certificate files."""
 
 
 def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientServer:
-    """Made, and not listening yet. gRPC's own server offers no backups. CertificateError."""
+    """Create the listener without starting it. The grpcio server has no backup API. Raises CertificateError."""
     report, observe, age_s_max = host.on_unexpected, host.metrics.observe, settings.connection_age_s_max
     server: ClientServer
     if settings.transport == "grpc":
@@ -50,8 +50,10 @@ def client_server(proxy: Proxy, host: Host, settings: ServerSettings) -> ClientS
 
 
 async def listen(wire: ClientServer, settings: ServerSettings, *, shares_port: bool = False) -> str:
-    """Take clients on the host and port of the settings; gives the address. `shares_port`: other processes take them
-    there, too, which gRPC's own server does not. InUseError."""
+    """Listen on the configured host and port, and return the address. Raises InUseError.
+
+    `shares_port` lets other processes listen there too, which the grpcio server does not support.
+    """
     wanted = (f"{settings.host}:{settings.port}",)
     if isinstance(wire, HttpServer):
         ports = await wire.start(wanted, shares_port=shares_port)
@@ -61,10 +63,10 @@ async def listen(wire: ClientServer, settings: ServerSettings, *, shares_port: b
 
 
 async def _look(host: Host, certificates: Certificates) -> None:
-    """Tell when the certificate ends, and take what has changed in the files."""
+    """Report the certificate's expiry, and reload its files if they have changed."""
     host.certificate_ends("server.tls_certificate", certificates.current.ends_ms)
     try:
         if await certificates.refresh():
             host.events.info("certificate.changed")
     except CertificateError as error:
-        host.events.warning("certificate.refused", reason=error.message, note="the one before stays in use")
+        host.events.warning("certificate.refused", reason=error.message, note="the previous certificate stays in use")

@@ -1,7 +1,7 @@
-"""How events look on standard error: one event, one line, quiet by default.
+"""Log formatting: one line per event on standard error, quiet by default.
 
-Roles emit `base.events`; the composition root gives them the sink made here. The text form is for people, `key=value`
-behind the event's name; the JSON form carries the same fields for machines.
+Roles emit `base.telemetry.events`, and the composition root gives them the sink made here. The text format is the
+event's name followed by `key=value` pairs; the JSON format has the same fields.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from elanus.base.telemetry.events import Event, Level, Sink
 
 
 def sink(settings: LoggingSettings, stream: TextIO | None = None) -> Sink:
-    """Writes events to `stream` (standard error) in the form that the settings ask for."""
+    """Return a sink that writes events to `stream` (default: standard error) in the configured format."""
     form = Event.line if settings.format == "json" else text_line
     target = stream or sys.stderr
 
@@ -29,7 +29,7 @@ def sink(settings: LoggingSettings, stream: TextIO | None = None) -> Sink:
 
 
 def text_line(event: Event) -> str:
-    """`2026-11-23T06:24:00.123Z WARNING wal.torn_tail file=… bytes=12`."""
+    """Format an event like `2026-11-23T06:24:00.123Z WARNING wal.torn_tail file=… bytes=12`."""
     moment = datetime.fromtimestamp(event.at_ms / 1000, UTC)
     time = f"{moment:%Y-%m-%dT%H:%M:%S}.{event.at_ms % 1000:03d}Z"
     fields = "".join(f" {name}={quoted(value)}" for name, value in event.fields.items())
@@ -37,7 +37,7 @@ def text_line(event: Event) -> str:
 
 
 def quoted(value: object) -> str:
-    """A value that stays one word on the line."""
+    """Format a value, quoting it if needed so that it stays one token."""
     text = str(value)
     if text and not any(character in ' "=\n\r\t' for character in text):
         return text

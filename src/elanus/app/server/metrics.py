@@ -1,7 +1,7 @@
-"""What `/metrics` says about a server: its calls, what its parts count, and the process it lives in.
+"""A server's Prometheus metrics: its calls, its components' counters, and its process.
 
-Names follow Prometheus: a unit last, counters in `_total`. The page is made when it is asked for; between scrapes a
-call costs two dictionary look-ups.
+Names follow Prometheus conventions: the unit comes last, and counters end in `_total`. The page is rendered on demand;
+between scrapes a call costs two dictionary lookups.
 """
 
 from __future__ import annotations
@@ -16,56 +16,54 @@ from elanus.base.telemetry.metrics import METRICS, Registry
 
 STATM = Path("/proc/self/statm")
 READS = frozenset(("Search", "HybridSearch", "Query"))
-"""Calls that long work is to hold up least."""
+"""Latency-sensitive calls, to which long background work yields."""
 
 
 class ServerMetrics:
     """One server's registry. Roles may add families of their own to `registry`."""
 
     def __init__(self, fault: Callable[[], str]) -> None:
-        """`fault` says why the server cannot serve, empty when it can."""
+        """`fault` returns why the server cannot serve, or an empty string."""
         self.registry = Registry()
         self.read_count = 0
-        """Reads that were answered."""
+        """The number of reads served."""
         self._calls = self.registry.counter(
             "elanus_calls_total", "Calls answered, by method and Milvus error code (0: success).", ("method", "code")
         )
         self._seconds = self.registry.histogram(
-            "elanus_call_seconds", "Time from a decoded request to its encoded answer.", ("method",)
+            "elanus_call_seconds", "Latency from a decoded request to its encoded reply.", ("method",)
         )
         self.loop_delayed = (
             self.registry.histogram(
-                "elanus_loop_delay_seconds", "How late the event loop came to what was due: what every call waits."
+                "elanus_loop_delay_seconds", "Event loop lag, which adds to the latency of every call."
             )
             .of()
             .observe
         )
         self.certificates = self.registry.gauge(
-            "elanus_certificate_end_seconds", "When a certificate expires, in seconds since 1970.", ("setting",)
+            "elanus_certificate_end_seconds", "Expiry time of a certificate, in Unix seconds.", ("setting",)
         )
         self.registry.gauge("elanus_info", "Always 1; the label is the version.", ("version",)).of(
             elanus.__version__
         ).set(1)
         self.registry.gauge("elanus_up", "1 while the server can serve.").of().ask(lambda: 0.0 if fault() else 1.0)
-        self.registry.gauge("elanus_resident_bytes", "Memory of the process.").of().ask(resident_bytes)
-        self.registry.gauge("elanus_cpu_seconds", "Processor time of the process since its start.").of().ask(
-            cpu_seconds
-        )
+        self.registry.gauge("elanus_resident_bytes", "Resident memory of the process.").of().ask(resident_bytes)
+        self.registry.gauge("elanus_cpu_seconds", "CPU time of the process since it started.").of().ask(cpu_seconds)
 
     def observe(self, method: str, code: int, seconds: float) -> None:
-        """Count one answered call."""
+        """Record one completed call."""
         if method in READS:
             self.read_count += 1
         self._calls.of(method, str(code)).inc()
         self._seconds.of(method).observe(seconds)
 
     def render(self) -> bytes:
-        """Prometheus text: this server's, and what is counted by the process."""
+        """Render this server's and the process-wide metrics as Prometheus text."""
         return (self.registry.render() + METRICS.render()).encode()
 
 
 def merged(own: bytes, others: Mapping[str, bytes]) -> bytes:
-    """One page of those of several processes: each sample of another one has its key as the label `process`."""
+    """Merge several processes' metrics pages, labelling the samples of `others` with their key as `process`."""
     families: dict[str, list[str]] = {}
     for process, page in (("", own), *others.items()):
         name, is_known = "", False
@@ -89,7 +87,7 @@ def _labelled(sample: str, process: str) -> str:
 
 
 def resident_bytes() -> float:
-    """Resident memory now; its peak where the system does not tell."""
+    """Return the current resident memory, or its peak on systems without /proc."""
     try:
         return float(STATM.read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except OSError:
@@ -97,6 +95,6 @@ def resident_bytes() -> float:
 
 
 def cpu_seconds() -> float:
-    """User and system time."""
+    """Return the process's user plus system CPU time."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime

@@ -1,5 +1,4 @@
-"""What every server process has under it, whatever it serves: runtime, events, metrics, and the failure that ends
-it."""
+"""The foundation of every server process: runtime, events, metrics and fatal error handling."""
 
 from __future__ import annotations
 
@@ -32,14 +31,14 @@ HELD_TOLD_EVERY_S: Final = 60.0
 
 
 class Host:
-    """One per process. `fault` is told by the server: why it cannot serve now."""
+    """The process-wide services. The server sets `fault`, which returns why it cannot serve now."""
 
     def __init__(self, settings: Settings) -> None:
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.serving_threads = settings.compute.serving_threads or available_cores()
         self.building_threads = settings.index.build_threads or available_cores()
         LONG_WORK.spared_cores = settings.index.spared_cores
-        take_turns(SHORT_TURN_S)  # and with this thread those that it starts, but for the background's
+        take_turns(SHORT_TURN_S)  # inherited by new threads, except background ones
         runtime = real_runtime(
             self.on_failure,
             on_fault=self.on_fault,
@@ -56,13 +55,13 @@ class Host:
         self.fault = self.failure
         self._watch = LoopWatch(self._on_beat, self._on_held)
         self._told_s = float("inf")
-        """When a held loop was last told of; not while nobody can be served yet."""
+        """When a blocked event loop was last logged; infinite during startup, to suppress the warning."""
         self.certificates: dict[str, int] = {}
-        """When those of this process end, in milliseconds since 1970, by the setting that names the file."""
+        """Certificate expiry times in Unix milliseconds, keyed by the setting that names the file."""
         self._warned_ms: dict[str, int] = {}
 
     def prepare_libraries(self) -> None:
-        """Bound the threads and the memory of the numeric libraries, before any is used."""
+        """Limit the numeric libraries' threads and memory. Must run before they are used."""
         Announcement.tell = self._on_compiling
         leave_pandas_out()
         initialize_thread()
@@ -72,11 +71,11 @@ class Host:
         pa.set_memory_pool(pa.system_memory_pool())
 
     def _on_compiling(self, kernel: str) -> None:
-        note = "once per installation, for seconds; a DISKANN build waits for it, searches do not"
+        note = "happens once per installation and takes seconds; DISKANN builds wait for it, searches do not"
         self.events.warning("kernel.compiling", kernel=kernel, note=note)
 
     def _on_beat(self, late_s: float) -> None:
-        """Told a few times a second how late the event loop came."""
+        """Handle an event loop lag measurement, which arrives a few times a second."""
         self.metrics.loop_delayed(late_s)
         LONG_WORK.look(self.metrics.read_count)
         self._check_memory()
@@ -94,7 +93,7 @@ class Host:
 
     # --- certificates -----------------------------------------------------------------------------------------------
     def certificate_ends(self, setting: str, at_ms: int) -> None:
-        """Told when it is loaded, and now and then. Warns once a day before the end."""
+        """Record a certificate's expiry time, and warn once a day when it is near. Called on load and periodically."""
         self.certificates[setting] = at_ms
         self.metrics.certificates.of(setting).set(at_ms / 1000)
         now_ms = self.runtime.clock.now_ms()
@@ -104,45 +103,45 @@ class Host:
                 self.events.warning("certificate.ends", note=warning)
 
     def warnings(self) -> tuple[str, ...]:
-        """What the operator should see to, though all is well now."""
+        """Return non-fatal warnings for the operator."""
         return certificate_expiry.warnings(self.certificates, self.runtime.clock.now_ms())
 
-    # --- failing ----------------------------------------------------------------------------------------------------
+    # --- failures ---------------------------------------------------------------------------------------------------
     def _on_held(self, seconds: float, place: str) -> None:
-        """A step held the event loop, so that nobody was served meanwhile; told once a minute at most."""
+        """Log that a callback blocked the event loop, at most once a minute."""
         now_s = self.runtime.clock.monotonic_s()
         if now_s - self._told_s >= HELD_TOLD_EVERY_S:
             self._told_s = now_s
             self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
 
     def on_failure(self, name: str, error: BaseException) -> None:
-        """A task died: the process ends."""
+        """Handle a crashed task by ending the process."""
         self.events.error("task.failed", task=name, error=repr(error))
         self.fail(error)
 
     def on_fault(self, name: str, error: BaseException) -> None:
-        """Some work ended by an error that nobody foresaw; the process goes on."""
+        """Log an unexpected error in isolated work; the process continues."""
         frames = traceback.extract_tb(error.__traceback__)
         place = f"{frames[-1].filename}:{frames[-1].lineno}" if frames else ""
         self.events.error("work.failed", work=name, error=repr(error), place=place)
 
     def on_unexpected(self, error: BaseException) -> None:
-        """A call failed in a way that its contract does not foresee. A broken invariant ends the process."""
+        """Log a call's unexpected error. A broken invariant or corruption ends the process."""
         self.events.error("call.failed", error=repr(error))
         if isinstance(error, InvariantError) or (isinstance(error, ElanusError) and error.action is Action.CORRUPTED):
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        """End the process with this error; the first one counts."""
+        """End the process with this error, unless it is already failing."""
         if not self._failed.done():
             self._failed.set_exception(error)
 
     def failure(self) -> str:
-        """What ends the process; empty while nothing does."""
+        """Return the fatal error's message, or an empty string."""
         return str(self._failed.exception()) if self._failed.done() else ""
 
     async def unless_failed(self, starting: Coroutine[Any, Any, None]) -> None:
-        """Take the steps of a start, or raise as soon as a task has died: what they wait for may never come."""
+        """Run the startup steps, but raise as soon as a task crashes, since they might otherwise wait forever."""
         task = asyncio.create_task(starting)
         try:
             await asyncio.wait((task, self._failed), return_when=asyncio.FIRST_COMPLETED)

@@ -1,12 +1,12 @@
-"""Running one server in this process: from taken ports to a clean end.
+"""Runs one server in this process, from binding ports to a clean shutdown.
 
-Owns the order of start and stop and the process's signals; knows the server only by the `Server` protocol, so that the
-command line, the embedded helper and tests run whatever server they are given.
+This module owns the startup and shutdown order and the signals. It sees the server only through the `Server` protocol,
+so the command line, the embedded helper and tests can each run their own.
 
-Start: the metrics port is bound (a taken one is refused before anything is opened), the server opens its folder and
-answers, the probes answer, the caller is told. Stop, on SIGTERM, SIGINT, `until` or a failure: the server drains
-for at most `server.stop_grace_s`, closes its files, the probes go last. A stop that takes longer than that and a little
-more is cut: the log makes an unclean end safe, and whoever asked for the stop gets it. A second signal cuts at once.
+Startup: bind the metrics port, so that a conflict fails before anything is opened; start the server; serve the probes;
+notify the caller. Shutdown, on SIGTERM, SIGINT, `until` or a failure: the server drains for at most
+`server.stop_grace_s` and closes its files. If that takes much longer, the process exits abruptly, which the WAL makes
+safe. A second signal exits immediately.
 """
 
 from __future__ import annotations
@@ -27,27 +27,27 @@ from typing import Any, NoReturn, Protocol, TextIO
 from elanus.app.config.settings import ServerSettings, Settings
 from elanus.app.server.health import HealthServer, Probes, bind
 from elanus.base.errors import Action, ElanusError, InUseError
-from elanus.base.loopback import is_loopback as is_loopback  # offered here, too
+from elanus.base.loopback import is_loopback as is_loopback  # re-exported
 from elanus.objects.remote import StoreRefusesError
 
 try:
     import uvloop
-except ImportError:  # Windows has none; asyncio's own loop does the same, more slowly
+except ImportError:  # unavailable on Windows, where asyncio's slower loop is used
     uvloop = None
 
 STOP_S_MAX = 9.0
-SAME_SIGNAL_S = 0.5  # terminals and supervisors signal a process, and again the group that it belongs to
+SAME_SIGNAL_S = 0.5  # terminals and supervisors signal both a process and its group
 EXIT_FAILED = 1
-EXIT_WRONG_SETTINGS = 2  # argparse's own code for wrong flags; each start with them would end the same way
+EXIT_WRONG_SETTINGS = 2  # argparse's code for invalid flags; restarting would not help
 EXIT_IN_USE = 3
 EXIT_CUT = 70
-DESCRIPTORS_EVERYWHERE = 10_240  # macOS names no limit and refuses more than this
+DESCRIPTORS_EVERYWHERE = 10_240  # macOS reports no limit but rejects more than this
 COMPLAINT = "elanus: "
-"""So begins the one line that says why a process ended."""
+"""The prefix of the line that says why a process exited."""
 
 
 class Server(Protocol):
-    """What is run: one standalone server that already answers."""
+    """A server that has started and is accepting calls."""
 
     @property
     def address(self) -> str:
@@ -55,15 +55,15 @@ class Server(Protocol):
         ...
 
     def fault(self) -> str:
-        """Why it cannot serve now; empty when it can."""
+        """Return why the server cannot serve now, or an empty string."""
         ...
 
     def metrics(self) -> bytes:
-        """Prometheus text."""
+        """Return the metrics as Prometheus text."""
         ...
 
     def warnings(self) -> Sequence[str]:
-        """What its operator should see to, though it can serve."""
+        """Return non-fatal warnings for the operator."""
         ...
 
     async def wait_failed(self) -> None:
@@ -71,7 +71,7 @@ class Server(Protocol):
         ...
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls, let those under way end for at most `grace_s`, close everything."""
+        """Reject new calls, wait up to `grace_s` for in-flight ones, and close everything."""
         ...
 
 
@@ -80,7 +80,7 @@ Start = Callable[[Settings], Awaitable[Server]]
 
 @dataclass(frozen=True)
 class Running:
-    """A server that answers, as told to the caller."""
+    """The addresses of a running server."""
 
     address: str
     metrics_port: int  # -1: off
@@ -88,19 +88,19 @@ class Running:
 
 @dataclass(frozen=True)
 class Companion:
-    """What the caller does beside the server, while it answers."""
+    """The caller's hooks into a running server."""
 
-    ready: Callable[[Running], None]  # told once
-    until: Callable[[], Coroutine[Any, Any, None]]  # its end ends the server, cleanly
+    ready: Callable[[Running], None]  # called once
+    until: Callable[[], Coroutine[Any, Any, None]]  # when it returns, the server stops cleanly
 
 
 async def forever() -> None:
-    """An `until` that leaves the end to signals."""
+    """Never return: an `until` hook that leaves shutdown to signals."""
     await asyncio.Event().wait()
 
 
 async def until_end_of_input() -> None:
-    """An `until` that ends when whoever started the process closes its standard input, or dies."""
+    """Return when the parent closes standard input or dies: an `until` hook."""
     reader = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
     transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
@@ -112,7 +112,7 @@ async def until_end_of_input() -> None:
 
 
 def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
-    """Say so when others than this machine can reach the port, and nobody asks who they are."""
+    """Warn if other machines can reach the port without authenticating."""
     if not is_guarded and not is_loopback(host):
         sys.stderr.write(
             f"elanus: warning: {host} can be reached from other machines, and nothing controls access: "
@@ -121,8 +121,10 @@ def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
 
 
 def run_and_leave(start: Start, settings: Settings, companion: Companion, complaints: TextIO | None = None) -> NoReturn:
-    """`run`, and the end of the process with the exit code that says how it went. Why it ended is written to
-    `complaints` (standard error). What ends a server that has served may pass, whatever it is."""
+    """Call `run`, then exit with a matching code. Fatal errors go to `complaints` (default: standard error).
+
+    Any failure after the server has served exits with `EXIT_FAILED`, since a restart may help.
+    """
     served = False
 
     def ready(running: Running) -> None:
@@ -142,13 +144,13 @@ def run_and_leave(start: Start, settings: Settings, companion: Companion, compla
 
 
 def complain_and_leave(reason: str, code: int, complaints: TextIO | None = None) -> NoReturn:
-    """End the process with one line that says why, on `complaints` (standard error)."""
+    """Write the reason to `complaints` (default: standard error) and exit."""
     (complaints or sys.stderr).write(f"{COMPLAINT}{reason}\n")
     leave(code)
 
 
 def exit_code(error: ElanusError) -> int:
-    """Tells what may pass by itself from what ends every start until somebody changes something."""
+    """Return the exit code, distinguishing transient failures from those that need an operator's change."""
     if isinstance(error, InUseError):
         return EXIT_IN_USE
     lasting = error.action in (Action.FIX_REQUEST, Action.UNSUPPORTED) or isinstance(error, StoreRefusesError)
@@ -156,9 +158,9 @@ def exit_code(error: ElanusError) -> int:
 
 
 def run(start: Start, settings: Settings, companion: Companion) -> None:
-    """Run until the end; raises what the start refused or the failure that ended the server."""
+    """Run the server until it stops. Raises its startup error or fatal failure."""
     allow_descriptors()
-    # What is loaded stays. A full collection would look through it each time, and hold everybody for 60 ms.
+    # Exempt long-lived imports from garbage collection; each full pass over them would stall all calls for 60 ms.
     gc.freeze()
     factory = uvloop.new_event_loop if uvloop is not None else None
     with asyncio.Runner(loop_factory=factory) as runner:
@@ -166,7 +168,7 @@ def run(start: Start, settings: Settings, companion: Companion) -> None:
 
 
 def allow_descriptors() -> None:
-    """Let this process have as many files and connections open as the system allows; shells give a thousand."""
+    """Raise the open file limit to the maximum allowed; shells default to about a thousand."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (hard, DESCRIPTORS_EVERYWHERE):
         if wanted == resource.RLIM_INFINITY or wanted > soft:
@@ -176,16 +178,18 @@ def allow_descriptors() -> None:
 
 
 def leave(code: int) -> NoReturn:
-    """End the process at once. A thread may still be inside an index build or the object store's library; taking the
-    interpreter down around it would crash, and there is nothing left to tidy: every file is closed, and what is
-    acknowledged is in the log."""
+    """Exit immediately, without interpreter shutdown.
+
+    A thread may still be inside an index build or the object store library, and finalizing around it would crash. No
+    cleanup remains: every file is closed, and every acknowledged write is in the WAL.
+    """
     sys.stdout.flush()
     sys.stderr.flush()
     os._exit(code)
 
 
 async def serve(start: Start, settings: Settings, companion: Companion) -> None:
-    """`run` on the running loop."""
+    """Like `run`, on the current event loop."""
     asked = asyncio.Event()
     with contextlib.ExitStack() as stack:
         stack.callback(_watch_signals(asked))
@@ -206,7 +210,7 @@ async def serve(start: Start, settings: Settings, companion: Companion) -> None:
 
 
 async def _start_unless_asked(start: Start, settings: Settings, asked: asyncio.Event) -> Server | None:
-    """The started server, or None when the stop was asked for before it answered."""
+    """Start and return the server, or return None if a stop is requested first."""
     starting = asyncio.ensure_future(start(settings))
     asking = asyncio.create_task(asked.wait())
     await asyncio.wait((starting, asking), return_when=asyncio.FIRST_COMPLETED)
@@ -241,7 +245,7 @@ def _bind_metrics(settings: Settings) -> socket.socket | None:
 
 
 def _watch_signals(asked: asyncio.Event) -> Callable[[], None]:
-    """Set `asked` at the first SIGTERM or SIGINT and end the process at the second; returns the way back."""
+    """Set `asked` on the first SIGTERM or SIGINT, and exit on the second. Return a function that undoes this."""
     loop = asyncio.get_running_loop()
     first_s = 0.0
 
@@ -265,7 +269,7 @@ def _watch_signals(asked: asyncio.Event) -> Callable[[], None]:
 
 @contextlib.contextmanager
 def _late_stop_cut(settings: Settings) -> Iterator[None]:
-    """End the process if the stop inside takes too long; a thread, as the loop may be what hangs."""
+    """Exit if the shutdown in this block takes too long. Uses a thread, since the event loop may be stuck."""
     seconds = settings.server.stop_grace_s + STOP_S_MAX - ServerSettings().stop_grace_s
 
     def cut() -> None:

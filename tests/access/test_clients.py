@@ -37,7 +37,7 @@ def test_users_and_roles(client: MilvusClient) -> None:
         (1401, client.drop_role, ("admin",)),
         (1100, client.create_role, ("a role",)),
         (1402, client.create_privilege_group, ("9",)),
-        (65535, client.grant_role, ("ada", "reader")),
+        (1100, client.grant_role, ("ada", "reader")),
     ):
         with pytest.raises(MilvusException) as raised:
             call(*arguments)
@@ -74,7 +74,7 @@ def test_a_backup_is_restored(elanus_server: ElanusServer, client: MilvusClient)
         client.drop_user("ada")
         client.drop_role("reader", force_drop=True)
         request = milvus_pb2.RestoreRBACMetaRequest(RBAC_meta=backup)
-        assert [calls.RestoreRBAC(request).code for _ in range(2)] == [0, 65535]
+        assert [calls.RestoreRBAC(request).code for _ in range(2)] == [0, 1100]
     client.update_password("ada", "secret-1", "secret-2")
     assert client.describe_user("ada")["roles"] == ("reader",)
     assert granted(client, "reader") == {("Collection", "books", "default", "Search")}

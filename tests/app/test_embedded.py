@@ -6,6 +6,7 @@ import contextlib
 import gc
 import json
 import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -277,3 +278,40 @@ def test_many_rows_of_a_file_are_handed_over_and_are_those_that_would_be_sent(
     with pytest.raises(ElanusError, match="handed"):
         bulk_import.hand_over(client, str(folder / "objects"), "handed", parts, lambda count: None)
     client.close()
+
+
+@pytest.mark.parametrize(
+    "uri",
+    ["http://localhost:19530", Path("https://host:443"), "unix:/run/s", "localhost:19530", "", "~nobody-here/x.db"],
+)
+def test_what_is_no_path_creates_no_store(uri: str | Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for asked in (elanus.connect, elanus.address):
+        with pytest.raises(StorageError):
+            asked(uri)
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_home_directory_and_file_urls_are_understood(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    expected = os.path.realpath(tmp_path / "my notes.db")
+    assert embedded.store_directory("~/my notes.db") == expected
+    assert embedded.store_directory((tmp_path / "my notes.db").as_uri()) == expected
+
+
+def test_an_unusable_directory_is_not_reported_as_in_use(folder: Path) -> None:
+    (folder / "LOCK").mkdir(parents=True)
+    with pytest.raises(StorageError, match="cannot write"):
+        elanus.connect(folder)
+
+
+def test_connect_works_with_many_files_open(folder: Path) -> None:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.ExitStack() as stack:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(limits[0], 2048), limits[1]))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        for _ in range(1100):
+            stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        client = elanus.connect(folder)
+        assert client.list_collections() == []
+        client.close()

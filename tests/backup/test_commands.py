@@ -71,3 +71,25 @@ def test_commands_go_on_when_the_server_is_killed(tmp_path: Path) -> None:
             assert found[0]["count(*)"] == 20_000
     finally:
         server.kill()
+
+
+@pytest.mark.extended
+def test_a_database_is_restored_under_a_new_name(serve: Serve, tmp_path: Path) -> None:
+    place, server = str(tmp_path / "backups"), serve()
+    MilvusClient(server.uri).create_database("shop", properties={"database.max.collections": 7})
+    shop = MilvusClient(server.uri, db_name="shop")
+    for name in ("items", "orders"):
+        shop.create_collection(name, dimension=2)
+    shop.insert("items", [{"id": 1, "vector": [1, 0]}])
+    shop.create_alias("items", "current")
+    assert elanus("backup", place, "--from", server.uri).returncode == 0
+    restored = elanus("restore", place, "--to", server.uri, "--database", "shop=copy")
+    assert restored.returncode == 0, restored.stderr
+    copy = MilvusClient(server.uri, db_name="copy")
+    assert sorted(copy.list_collections()) == ["items", "orders"]
+    assert copy.describe_database("copy")["database.max.collections"] == "7"
+    assert copy.query("current", "id > 0", output_fields=["id"], consistency_level="Strong") == [{"id": 1}]
+    assert (
+        "no collection in the database none"
+        in elanus("restore", place, "--to", server.uri, "--database", "none").stderr
+    )

@@ -164,7 +164,7 @@ class RefusedError(grpc.RpcError):
 
 def refusal(response: Any) -> RefusedError:
     status = status_of(response)
-    assert status.code in (1100, 65535), status
+    assert status.code in (1100,), status
     return RefusedError()
 
 

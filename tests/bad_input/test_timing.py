@@ -105,7 +105,7 @@ def test_made_by_many_at_once(world: World) -> None:
         crowd.attempt(lambda: client.insert("popular", rows(0, 1)))
 
     crowd.run(*[make] * 6)
-    assert set(crowd.codes) <= {100, 101, 65535}, crowd.texts
+    assert set(crowd.codes) <= {100, 101, 1100}, crowd.texts
     assert world.client.list_collections().count("popular") == 1
     crowd.run(*[lambda client: client.drop_collection("popular")] * 6)
     assert not world.client.has_collection("popular")

@@ -11,6 +11,7 @@ import pytest
 from pymilvus import DataType, MilvusClient
 
 from tests.support.servers import LocalServer
+from tests.wire.rest.rest_client import RestClient
 
 ROWS = 3000
 
@@ -48,3 +49,26 @@ def test_files_of_the_bulk_writer(serve: Callable[..., LocalServer], tmp_path: P
     (hits,) = client.search("films", [vectors[7].tolist()], limit=1, output_fields=["year"])
     assert (hits[0]["id"], hits[0]["entity"]["year"]) == (7, 1907)
     assert client.describe_index("films", "vector")["indexed_rows"] == ROWS
+
+
+@pytest.mark.slow
+def test_paths_as_spark_and_hive_write_them(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
+    server = serve()
+    rest = RestClient(server.address)
+    rest.data("collections/create", collectionName="c", dimension=2)
+    names = ["out.json/part-0.c000.json", "day=2026-01-01/hour=10%3A00/rows.json", "größe 漢/新 (1).json"]
+    for key, name in enumerate(names):
+        path = tmp_path / "data" / "objects" / name
+        path.parent.mkdir(parents=True)
+        path.write_text(f'[{{"id": {key}, "vector": [1, 2]}}]')
+
+    def outcome(*paths: str) -> tuple[str, object]:
+        job_id = rest.data("jobs/import/create", collectionName="c", files=[[path] for path in paths])["jobId"]
+        while (job := rest.data("jobs/import/describe", jobId=job_id))["state"] not in ("Completed", "Failed"):
+            time.sleep(0.05)
+        return job["state"], job.get("reason") or job["importedRows"]
+
+    assert outcome(*names) == ("Completed", len(names))
+    assert "out.json is not a file" in str(outcome("out.json"))
+    for name in ("a/../b.json", ".temporary/a.json", "collection/1/a=b.json", "a//b.json", "a\0.json", "a\\b.json"):
+        assert rest.ask("jobs/import/create", collectionName="c", files=[[name]])["code"] == 2100

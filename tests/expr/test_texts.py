@@ -238,7 +238,7 @@ def test_unknown_functions_fail_as_when_a_filter_is_run() -> None:
     for text in ("Json_Contains(j, 1)", "ST_CONTAIN(j, 'POINT (1 1)')"):
         with pytest.raises(UnknownFunctionError) as caught:
             parse_filter(text, SCHEMA)
-        assert caught.value.code == 65535
+        assert caught.value.code == 1100
 
 
 def test_only_elements_that_may_be_null_are_asked_for() -> None:

@@ -131,7 +131,7 @@ def test_vectors(provider: str) -> None:
     for calls, tell in zip((stored, searched), tells, strict=True):
         assert all(tell in json.dumps(call.body) for call in calls)
     if provider == "tei":
-        assert stored[0].body == {"inputs": TEXTS, "truncate": True, "truncation_direction": "Left"}
+        assert stored[0].body == {"inputs": TEXTS, "truncate": True, "truncation_direction": "Left", "dimensions": 16}
     elif provider != "bedrock":
         assert any(KEY in value for value in stored[0].headers.values())
 
@@ -151,6 +151,7 @@ def test_prompts() -> None:
         _, stored, searched = ask("tei", server, VECTOR, prompts, {})
         assert stored[0].body["inputs"][1] == "passage: the second"
         assert searched[0].body["inputs"][1] == "query: the second"
+        assert stored[0].body["truncate"] is False, "TEI truncates long texts unless it is told not to"
 
 
 def test_a_signature_is_that_of_the_makers_library() -> None:

@@ -263,7 +263,7 @@ def test_refused_searches(index_type: str, params: dict[str, object], message: s
     with pytest.raises(SearchParameterError) as caught:
         registry.validate_search(index_type, Metric.L2, params)
     assert caught.value.message == message
-    assert caught.value.code == 65535
+    assert caught.value.code == 1100
 
 
 def test_what_a_built_index_refuses() -> None:

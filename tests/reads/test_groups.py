@@ -81,8 +81,8 @@ def test_grouping_refusals(client: MilvusClient, rows: Rows) -> None:
             client.search("c", QUERIES[:1], anns_field="l2", limit=3, **params)
         assert caught.value.code == code
 
-    refused(65535, "unsupported data type VECTOR_FLOAT for group by operator", group_by_field="l2")
-    refused(65535, "unsupported data type JSON for group by operator", group_by_field="json")
+    refused(1100, "unsupported data type VECTOR_FLOAT for group by operator", group_by_field="l2")
+    refused(1100, "unsupported data type JSON for group by operator", group_by_field="json")
     refused(1100, "input group size:0 is negative, failed to do search_groupby", group_by_field="name", group_size=0)
     refused(1100, "input group size:11 exceeds configured max group size:10", group_by_field="name", group_size=11)
     refused(1100, "failed to parse input group size:x", group_by_field="name", group_size="x")
@@ -92,7 +92,7 @@ def test_grouping_refusals(client: MilvusClient, rows: Rows) -> None:
     )
     refused(1100, "Not allowed to do groupBy when doing iteration", group_by_field="name", iterator=True)
     strict = {"json_path": "json['k']", "json_type": DataType.INT32, "strict_cast": True}
-    refused(65535, "failed to cast", group_by_field="json", group_size=10, strict_group_size=True, **strict)
+    refused(1100, "failed to cast", group_by_field="json", group_size=10, strict_group_size=True, **strict)
 
 
 def test_unknown_fields_without_dynamic_ones(client: MilvusClient) -> None:

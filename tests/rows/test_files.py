@@ -308,3 +308,14 @@ def test_elements_that_are_null() -> None:
     for files in ({"a.jsonl": lines}, _parquet(id=[1], vector=[[1.0, 2.0]], tags=[[1, None]])):
         with pytest.raises((ImportFailedError, BadParameterError), match="field tags"):
             _read(strict, files)
+
+
+def test_the_csv_null_key_takes_the_default_of_a_string_field() -> None:
+    strings = [
+        FieldSchema(0, name, DataType.VARCHAR, type_params={"max_length": "9"}, **options)
+        for name, options in {"required": {}, "default": {"default": "en"}, "nullable": {"nullable": True}}.items()
+    ]
+    schema = numbered(CollectionSchema("c", (*PLAIN.fields[:2], *strings)))
+    text = b'id,vector,required,default,nullable\n1,"[1,2]",NULL,NULL,NULL\n2,"[1,2]",a,"NULL","NULL"\n'
+    read = _read(schema, {"rows.csv": memoryview(text)}, form=CsvFormat(null="NULL"))
+    assert [read[field.name] for field in strings] == [["NULL", "a"], ["en", "NULL"], [None, "NULL"]]

@@ -102,6 +102,6 @@ def test_a_refused_insert_lists_its_rows() -> None:
     assert refuse is not None
     message = messages().MutationResult.FromString(refuse(InsertRequest(row_count=3), RequestError("no")))
     assert list(message.err_index) == [0, 1, 2]
-    assert message.status.code == 65535
+    assert message.status.code == 1100
     absurd = messages().MutationResult.FromString(refuse(InsertRequest(row_count=1 << 32), RequestError("no")))
     assert not absurd.err_index

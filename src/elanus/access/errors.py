@@ -34,14 +34,14 @@ class PrivilegeGroupNameError(ElanusError):
 
 
 class RoleNotFoundError(RequestError):
-    """65535."""
+    """1100: the role does not exist."""
 
     def __init__(self) -> None:
         super().__init__("not found the role, maybe the role isn't existed or internal system error")
 
 
 class UserNotFoundError(RequestError):
-    """65535."""
+    """1100: the user does not exist."""
 
     def __init__(self) -> None:
         super().__init__("not found the user, maybe the user isn't existed or internal system error")

@@ -23,6 +23,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import re
 import select
 import socket
 import stat
@@ -32,10 +33,14 @@ import threading
 import time
 import weakref
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote, urlsplit
 
 from elanus.app.server.data_directory import check_folder
 from elanus.base.errors import ElanusError, InUseError, OutcomeUnknownError, StorageError, UnavailableError
+
+if TYPE_CHECKING:
+    from pymilvus import MilvusClient
 
 # --- what client and helper agree on --------------------------------------------------------------------------------
 SERVER_SOCKET = "s"
@@ -44,6 +49,7 @@ GREETING = b"elanus\n"
 READY = "elanus-helper: ready"
 BUSY = "elanus-helper: busy"
 REFUSED = "elanus-helper: refused: "
+UNUSABLE = "elanus-helper: unusable: "
 
 # --- bounds ---------------------------------------------------------------------------------------------------------
 START_S_MAX = 120.0  # a helper that replays a long log is still starting
@@ -57,6 +63,9 @@ REVIVAL_PAUSE_S_MAX = 60.0  # between attempts where the folder cannot be served
 
 # gRPC's words when no connection could be made, so that nothing can have been sent.
 NEVER_SENT = "failed to connect to all addresses"
+
+# A URL, also after `Path` has collapsed its double slash, or a bare host and port.
+_SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/|(?:localhost|[\d.]+):\d+$")
 
 # Calls that change nothing, or whose repetition changes nothing more.
 REPEATABLE_PREFIXES = ("Search", "HybridSearch", "Query", "Get", "Describe", "Show", "Has", "List", "Check", "Flush")
@@ -72,7 +81,7 @@ LAUNCH = (
 )
 
 
-def connect(path: str | os.PathLike[str], **options: Any) -> Any:
+def connect(path: str | os.PathLike[str], **options: Any) -> MilvusClient:
     """A `pymilvus.MilvusClient` of the folder `path`, which is made if missing.
 
     `options` are passed to MilvusClient (`db_name`, `timeout`, …). Any number of processes may connect to one folder;
@@ -147,9 +156,37 @@ def _keep_alive(link: HelperLink) -> None:
 
 
 def _link(path: str | os.PathLike[str]) -> HelperLink:
-    folder = os.path.realpath(os.fspath(path))
+    folder = store_directory(path)
     check_folder(folder)
+    _check_writable(folder)
     return HelperLink(folder, runtime_folder(folder))
+
+
+def store_directory(path: str | os.PathLike[str]) -> str:
+    """Return the absolute directory that `path` names, with `~` expanded. Raises StorageError for a URL or no path."""
+    text = os.fspath(path)
+    if not text.strip() or text == ":memory:":
+        raise StorageError(f"{text!r} is not a directory; pass the path of a store, such as './demo.db'")
+    if text.startswith("file:/"):
+        text = unquote(urlsplit(text).path)
+    elif _SERVER_ADDRESS.match(text):
+        raise StorageError(
+            "elanus.connect and elanus.address take a directory, not the address of a server; "
+            "to connect to a server, use pymilvus.MilvusClient(uri)"
+        )
+    expanded = os.path.expanduser(text)
+    if expanded.startswith("~"):
+        raise StorageError(f"cannot find the home directory in {text}; pass a full path")
+    return os.path.realpath(expanded)
+
+
+def _check_writable(folder: str) -> None:
+    """Raise StorageError unless this process can write to `folder`, or create it."""
+    existing = next(path for path in (Path(folder), *Path(folder).parents) if os.path.exists(path))
+    if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
+        raise StorageError(
+            f"cannot keep a store in {folder}: {existing} is not a directory that this user can write to"
+        )
 
 
 def runtime_folder(folder: str) -> str:
@@ -246,6 +283,8 @@ class HelperLink:
             verdict = launched.verdict(deadline)
             if verdict.startswith(REFUSED):
                 raise InUseError(verdict.removeprefix(REFUSED))
+            if verdict.startswith(UNUSABLE):
+                raise StorageError(verdict.removeprefix(UNUSABLE))
             silent_deaths += not verdict
             if verdict not in (READY, BUSY, "") or silent_deaths > SILENT_DEATHS_MAX:
                 raise UnavailableError(f"the helper of {self._folder} did not start: {verdict or 'it was killed'}")
@@ -311,14 +350,16 @@ class Launch:
     def verdict(self, deadline: float) -> str:
         """The helper's verdict line, or all it said where it ended without one: nothing, where it was killed."""
         said = b""
+        readable = select.poll()  # `select.select` fails on descriptors above 1023.
+        readable.register(self._pipe, select.POLLIN)
         try:
             while len(said) < VERDICT_BYTES_MAX:
-                if not select.select([self._pipe], [], [], max(0.0, deadline - time.monotonic()))[0]:
+                if not readable.poll(1000 * max(0.0, deadline - time.monotonic())):
                     break
                 chunk = os.read(self._pipe, 4096)
                 said += chunk
                 for line in said.decode(errors="replace").splitlines(keepends=True):
-                    if line.endswith("\n") and line.startswith((READY, BUSY, REFUSED)):
+                    if line.endswith("\n") and line.startswith((READY, BUSY, REFUSED, UNUSABLE)):
                         return line.rstrip("\n")
                 if not chunk:
                     break

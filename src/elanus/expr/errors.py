@@ -20,4 +20,4 @@ class FilterError(ElanusError):
 class UnknownFunctionError(FilterError):
     """A call of a function that does not exist. Milvus finds it out when the filter is run, not when it is parsed."""
 
-    code = 65535
+    code = 1100

@@ -35,5 +35,5 @@ class MetricError(ElanusError):
 class SearchParameterError(ElanusError):
     """The search parameters are invalid for the index."""
 
-    code = 65535
+    code = 1100
     action = Action.FIX_REQUEST

@@ -1,7 +1,7 @@
-"""Client-facing errors, with Milvus's codes and messages.
+"""Errors that a client can cause or receive, with Milvus's codes and messages.
 
-Classes with fields format their message as Milvus's `template[key=value]`; `BadParameterError` appends ': invalid
-parameter'. `RequestError` corresponds to a plain Go error in Milvus (code 65535, no suffix).
+Classes with fields build Milvus's `template[key=value]` form. `BadParameterError` appends ': invalid parameter' to its
+text; `RequestError` has the same code and no suffix.
 """
 
 from __future__ import annotations
@@ -12,10 +12,16 @@ from elanus.base.errors import Action, ElanusError
 
 
 class RequestError(ElanusError):
-    """A rejected request for which Milvus has no specific code (65535)."""
+    """1100: a mistake of the caller, with the text as given. Milvus 3 uses this code where 2.6 sent 65535."""
+
+    code = 1100
+    action = Action.FIX_REQUEST
+
+
+class ProviderRefusedError(RequestError):
+    """65535: a model provider rejected a call. The cause may be the server's configuration, not the request."""
 
     code = 65535
-    action = Action.FIX_REQUEST
 
 
 class BadParameterError(ElanusError):

@@ -39,7 +39,7 @@ from elanus.base.limits import GIB, MIB
 from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.segment import FileRef
-from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key
+from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key, check_readable_key
 
 _Keys = list[str]
 """Alias needed because the method `list` shadows the builtin inside the class."""
@@ -130,7 +130,7 @@ class CachedObjectStore:
 
     # --- cached operations ------------------------------------------------------------------------------------------
     async def get(self, key: str) -> bytes:
-        check_key(key)
+        check_readable_key(key)
         kept = self._small.get(key)
         if kept is not None:
             self._small.move_to_end(key)
@@ -145,7 +145,7 @@ class CachedObjectStore:
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         """Read a range from the cached copy. On a miss, fetch only that range and do not cache it."""
-        check_key(key)
+        check_readable_key(key)
         mapped = await self._map_copy(_name(key))
         if mapped is not None:
             return bytes(mapped[offset : offset + length])
@@ -153,7 +153,7 @@ class CachedObjectStore:
 
     async def map(self, key: str) -> memoryview:
         """Map the cached copy, downloading the object first on a miss."""
-        check_key(key)
+        check_readable_key(key)
         name = _name(key)
         mapped = await self._map_copy(name)
         if mapped is not None:

@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
-from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, ObjectNotFoundError, buffers, check_key
+from elanus.objects.store import (
+    Content,
+    ObjectExistsError,
+    ObjectInfo,
+    ObjectNotFoundError,
+    buffers,
+    check_key,
+    check_readable_key,
+)
 
 
 class MemoryObjectStore:
@@ -18,7 +26,7 @@ class MemoryObjectStore:
             raise ObjectExistsError(f"object {key} exists with other bytes")
 
     async def get(self, key: str) -> bytes:
-        check_key(key)
+        check_readable_key(key)
         if key not in self._objects:
             raise ObjectNotFoundError(f"object {key} not found")
         return self._objects[key]
@@ -34,7 +42,7 @@ class MemoryObjectStore:
         self._objects.pop(key, None)
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        check_key(key)
+        check_readable_key(key)
         return ObjectInfo(key, len(self._objects[key])) if key in self._objects else None
 
     async def map(self, key: str) -> memoryview:

@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 
 from elanus.base.errors import check
 from elanus.model.channel import Position
-from elanus.objects.store import is_key
+from elanus.objects.store import is_foreign_key, is_key
 
 CLUSTER: Final = "cluster"
 TRANSFER: Final = "transfer"
@@ -103,7 +103,7 @@ def coordinator_of_lead(lead: int) -> Right:
 def imported(name: str) -> str | None:
     """Return the key for the name of a user's import file, or None if the name is reserved or malformed."""
     key = name.lstrip("/")
-    return key if is_key(key) and key.partition("/")[0] not in _OWN else None
+    return key if (is_key(key) or is_foreign_key(key)) and key.partition("/")[0] not in _OWN else None
 
 
 def probe(token: str) -> str:

@@ -38,6 +38,7 @@ from elanus.objects.store import (
     ObjectNotFoundError,
     buffers,
     check_key,
+    check_readable_key,
     size_of,
 )
 
@@ -116,6 +117,7 @@ class PosixObjectStore:
         return await self._runtime.compute.run_io(self._list, prefix)
 
     async def delete(self, key: str) -> None:
+        check_key(key)
         await self._runtime.compute.run_io(self._delete, self._path(key))
 
     async def stat(self, key: str) -> ObjectInfo | None:
@@ -131,6 +133,7 @@ class PosixObjectStore:
     def _put(self, key: str, data: Content) -> None:
         if self._failure is not None:
             raise StorageError(f"the object store takes no more writes: {self._failure}")
+        check_key(key)
         path = self._path(key)
         folder = path.rpartition("/")[0]
         try:
@@ -281,7 +284,7 @@ class PosixObjectStore:
                 self._walk(f"{folder}{name}/", "", found)
 
     def _path(self, key: str) -> str:
-        check_key(key)
+        check_readable_key(key)
         check(not key.endswith(_PLAIN_ENDING), f"object keys do not end in {_PLAIN_ENDING}: {key!r}")
         ending = "" if "." in key.rpartition("/")[2] else _PLAIN_ENDING
         return f"{self._root}/{key}{ending}"

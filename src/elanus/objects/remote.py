@@ -37,6 +37,7 @@ from elanus.objects.store import (
     ObjectNotFoundError,
     buffers,
     check_key,
+    check_readable_key,
     size_of,
 )
 
@@ -227,11 +228,11 @@ class RemoteObjectStore:
         return attempt
 
     async def get(self, key: str) -> bytes:
-        check_key(key)
+        check_readable_key(key)
         return await self._read(key, _Received(0, None))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        check_key(key)
+        check_readable_key(key)
         if length > 0:
             try:
                 return await self._read(key, _Received(offset, offset + length))
@@ -268,7 +269,7 @@ class RemoteObjectStore:
 
     async def stat(self, key: str) -> ObjectInfo | None:
 
-        check_key(key)
+        check_readable_key(key)
 
         async def attempt() -> ObjectInfo:
             found = await self._in_time(key, self._library.head_async(self._store, key))

@@ -28,6 +28,7 @@ Content = Buffer | Sequence[Buffer]
 """One buffer, or several that are stored back to back without joining them in memory."""
 
 KEY_LENGTH_MAX: Final = 1024
+COMPONENT_BYTES_MAX: Final = 255
 KEYS_KEPT_MAX: Final = 4096
 """Size of the cache of key validation results."""
 _KEY: Final = re.compile(r"(?:[A-Za-z0-9_-]+/)*[A-Za-z0-9_-][A-Za-z0-9._-]*")
@@ -107,6 +108,27 @@ def check_key(key: str) -> None:
     """Raise InvariantError if the key is malformed."""
     if not is_key(key):
         raise InvariantError(f"malformed object key {key!r}")
+
+
+def check_readable_key(key: str) -> None:
+    """Raise InvariantError unless an object can be read under `key`."""
+    if not is_key(key) and not is_foreign_key(key):
+        raise InvariantError(f"malformed object key {key!r}")
+
+
+def is_foreign_key(key: str) -> bool:
+    """Return whether `key` can name a file that another program wrote, such as `day=2026-01-01/out.parquet/größe.csv`.
+
+    Such a file can be read, but not written, listed or deleted. Its name needs an extension.
+    """
+    components = key.split("/")
+    return (
+        key.isprintable()
+        and "\\" not in key
+        and len(key.encode()) <= KEY_LENGTH_MAX
+        and all(one and one[0] != "." and len(one.encode()) <= COMPONENT_BYTES_MAX for one in components)
+        and "." in components[-1]
+    )
 
 
 @lru_cache(maxsize=KEYS_KEPT_MAX)

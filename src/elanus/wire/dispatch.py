@@ -179,7 +179,7 @@ class Calls:
 
 
 class AnswerTooLargeError(RequestError):
-    """65535: more than a message may hold."""
+    """1100: more than a message may hold."""
 
     def __init__(self, size_bytes: int) -> None:
         super().__init__(

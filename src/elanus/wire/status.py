@@ -66,12 +66,17 @@ def internal_status() -> Any:
     )
 
 
+def missing_collection_text(request: CollectionRequest) -> str:
+    """Return Milvus's message for a DescribeCollection of a collection that does not exist."""
+    name = request.collection or request.collection_id
+    return f"can't find collection[database={request.database or DEFAULT_DATABASE}][collection={name}]"
+
+
 def describe_status_of(request: CollectionRequest | None, error: ElanusError) -> Any:
     """DescribeCollection's own text for a missing collection, by which clients' has_collection knows it."""
     status = status_of(error)
     if isinstance(error, CollectionNotFoundError) and request is not None:
-        name = request.collection or request.collection_id
-        text = f"can't find collection[database={request.database or DEFAULT_DATABASE}][collection={name}]"
+        text = missing_collection_text(request)
         status.error_code, status.reason, status.detail = _UNEXPECTED_ERROR, text, text
     return status
 

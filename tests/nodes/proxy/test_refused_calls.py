@@ -34,27 +34,27 @@ SEARCHES: dict[str, tuple[Any, str, int]] = {
     "no limit": (
         SearchRequest(collection="c", queries=np.zeros((1, 2), "<f4"), query_type=DataType.FLOAT_VECTOR),
         "topk is required",
-        65535,
+        1100,
     ),
-    "limit": (search([[0, 0]], 0), "topk [0] is invalid, it should be in range [1, 16384], but got 0", 65535),
-    "offset": (search([[0, 0]], params={"offset": "-1"}), "offset [-1] is invalid", 65535),
+    "limit": (search([[0, 0]], 0), "topk [0] is invalid, it should be in range [1, 16384], but got 0", 1100),
+    "offset": (search([[0, 0]], params={"offset": "-1"}), "offset [-1] is invalid", 1100),
     "window": (
         search([[0, 0]], 16384, {"offset": "1"}),
         "offset+topk [16385] is invalid, it should be in range [1, 16384], but got 16385",
-        65535,
+        1100,
     ),
-    "nq": (search(np.zeros((0, 2))), "nq [0] is invalid, nq (number of search vector per search request)", 65535),
+    "nq": (search(np.zeros((0, 2))), "nq [0] is invalid, nq (number of search vector per search request)", 1100),
     "round": (
         search([[0, 0]], params={"round_decimal": "7"}),
         "round_decimal [7] is invalid, should be -1 or an integer in range [0, 6]",
-        65535,
+        1100,
     ),
     "decimals spelled twice negative": (
         search([[0, 0]], params={"round_decimal": "--1"}),
         "round_decimal [--1] is invalid, should be -1 or an integer in range [0, 6]",
-        65535,
+        1100,
     ),
-    "growing": (search([[0, 0]], params={"ignore_growing": "maybe"}), "parse ignore growing field failed", 65535),
+    "growing": (search([[0, 0]], params={"ignore_growing": "maybe"}), "parse ignore growing field failed", 1100),
     "metric": (
         search([[0, 0]], params={"metric_type": "IP"}),
         "metric type not match: invalid parameter[expected=L2][actual=IP]",
@@ -69,29 +69,29 @@ SEARCHES: dict[str, tuple[Any, str, int]] = {
     "dim": (
         search(np.zeros((1, 2)), query_count=2),
         "nq [2] is not the number of vectors sent, 1",
-        65535,
+        1100,
     ),
     "width": (
         SearchRequest(
             collection="c", queries=np.zeros((1, 3), "<f4"), query_type=DataType.FLOAT_VECTOR, params={"topk": "1"}
         ),
         "vector dimension mismatch, expected vector size(byte) 8, actual 12.",
-        65535,
+        1100,
     ),
-    "not a number": (search([[float("nan"), 0]]), "value 'NaN' is not a number or infinity", 65535),
-    "infinity": (search([[0, -float("inf")]]), "value '-Inf' is not a number or infinity", 65535),
-    "not a number among others": (search([[0, 1], [float("nan"), 0]]), "value 'NaN' is not a number", 65535),
+    "not a number": (search([[float("nan"), 0]]), "value 'NaN' is not a number or infinity", 1100),
+    "infinity": (search([[0, -float("inf")]]), "value '-Inf' is not a number or infinity", 1100),
+    "not a number among others": (search([[0, 1], [float("nan"), 0]]), "value 'NaN' is not a number", 1100),
     "query type": (
         SearchRequest(
             collection="c", queries=np.zeros((1, 2), "<i1"), query_type=DataType.INT8_VECTOR, params={"topk": "1"}
         ),
         "vector type must be the same, field vector - type FloatVector, search info type Int8Vector",
-        65535,
+        1100,
     ),
     "filter": (search([[0, 0]], filter="id >"), "failed to create query plan: cannot parse expression: id >", 1100),
-    "output": (search([[0, 0]], output_fields=('$meta["a"]["b"]',)), "not support getting multiple level", 65535),
-    "json path": (search([[0, 0]], output_fields=('doc["b"]',)), "not support getting subkeys of json field", 65535),
-    "partition": (search([[0, 0]], partitions=("x",)), "partition name x not found", 65535),
+    "output": (search([[0, 0]], output_fields=('$meta["a"]["b"]',)), "not support getting multiple level", 1100),
+    "json path": (search([[0, 0]], output_fields=('doc["b"]',)), "not support getting subkeys of json field", 1100),
+    "partition": (search([[0, 0]], partitions=("x",)), "partition name x not found", 1100),
     "order": (
         search([[0, 0]], params={"order_by_fields": "vector"}),
         "order_by field 'vector' has unsortable type FloatVector",
@@ -107,17 +107,17 @@ SEARCHES: dict[str, tuple[Any, str, int]] = {
     "range": (
         search([[0, 0]], params={"params": '{"radius": 1.0, "range_filter": 2.0}'}),
         "metric type (L2), range_filter(2) must be less than radius(1)",
-        65535,
+        1100,
     ),
     "iterator flag": (
         search([[0, 0]], params={"search_iter_v2": "True"}),
         "both iterator and search_iter_v2 must be set in the SDK",
-        65535,
+        1100,
     ),
     "iterator batch": (
         search([[0, 0]], params={"search_iter_v2": "True", "iterator": "True"}),
         "batch size is required",
-        65535,
+        1100,
     ),
     "iterator token": (
         search(
@@ -130,7 +130,7 @@ SEARCHES: dict[str, tuple[Any, str, int]] = {
             },
         ),
         "invalid token format",
-        65535,
+        1100,
     ),
 }
 
@@ -150,27 +150,27 @@ def test_options_of_a_whole_hybrid_search() -> None:
 def test_several_vector_fields_need_a_name() -> None:
     made = schema(ID, VECTOR, msgspec.structs.replace(VECTOR, name="other"))
     text = "multiple anns_fields exist, please specify a anns_field in search_params"
-    expect(lambda bench: bench.proxy.search(search([[0, 0]])), text, 65535, made=made)
+    expect(lambda bench: bench.proxy.search(search([[0, 0]])), text, 1100, made=made)
 
 
 def test_output_fields_must_exist_without_a_dynamic_field() -> None:
     request = search([[0, 0]], output_fields=("x",))
-    expect(lambda bench: bench.proxy.search(request), "field x not exist", 65535, made=schema(ID, VECTOR))
+    expect(lambda bench: bench.proxy.search(request), "field x not exist", 1100, made=schema(ID, VECTOR))
 
 
 QUERIES: dict[str, tuple[Any, str, int]] = {
     "empty": (query(""), "empty expression should be used with limit: invalid parameter", 1100),
     "always": (query("1 == 1"), "empty expression should be used with limit", 1100),
-    "limit": (query("id > 0", params={"limit": "0"}), "limit [0] is invalid, should be greater than 0", 65535),
+    "limit": (query("id > 0", params={"limit": "0"}), "limit [0] is invalid, should be greater than 0", 1100),
     "offset": (
         query("id > 0", params={"limit": "1", "offset": "-1"}),
         "invalid max query result window, offset [-1] is invalid, should be gte than 0",
-        65535,
+        1100,
     ),
     "window": (
         query("id > 0", params={"limit": "16384", "offset": "1"}),
         "(offset+limit) should be in range [1, 16384], but got 16385",
-        65535,
+        1100,
     ),
     "count": (
         query("", ("count(*)",), {"limit": "1"}),
@@ -200,17 +200,17 @@ CALLS: dict[str, tuple[Callable[[Bench], Any], str, int]] = {
     "partition": (
         lambda bench: bench.proxy.create_partition(PartitionRequest(collection="c", partition="")),
         "Invalid partition name: . Partition name should not be empty.",
-        65535,
+        1100,
     ),
     "partition length": (
         lambda bench: bench.proxy.create_partition(PartitionRequest(collection="c", partition="p" * 256)),
         "The length of a partition name must be less than 255 characters.",
-        65535,
+        1100,
     ),
     "partition letter": (
         lambda bench: bench.proxy.create_partition(PartitionRequest(collection="c", partition="-a")),
         "The first character of a partition name must be an underscore or letter.",
-        65535,
+        1100,
     ),
     "default partition": (
         lambda bench: bench.proxy.drop_partition(PartitionRequest(collection="c", partition="_default")),
@@ -240,7 +240,7 @@ CALLS: dict[str, tuple[Callable[[Bench], Any], str, int]] = {
     "default database": (
         lambda bench: bench.proxy.drop_database(DatabaseRequest(database="default")),
         "can not drop default database",
-        65535,
+        1100,
     ),
     "no database": (
         lambda bench: bench.proxy.describe_database(DatabaseRequest(database="x")),
@@ -250,7 +250,7 @@ CALLS: dict[str, tuple[Callable[[Bench], Any], str, int]] = {
     "alter database": (
         lambda bench: bench.proxy.alter_database(DatabaseRequest(database="default")),
         "alter database with empty properties and delete keys",
-        65535,
+        1100,
     ),
     "alter both": (
         lambda bench: bench.proxy.alter_collection(
@@ -388,7 +388,7 @@ CALLS: dict[str, tuple[Callable[[Bench], Any], str, int]] = {
             )
         ),
         "cannot parse identifier: /",
-        65535,
+        1100,
     ),
     "index name": (
         lambda bench: bench.proxy.create_index(CreateIndexRequest(collection="c", field="rank", index_name="1-")),

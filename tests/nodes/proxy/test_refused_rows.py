@@ -52,7 +52,7 @@ INSERTS: dict[str, tuple[Any, str, int]] = {
         1100,
     ),
     "missing key": (insert(vectors([[1, 2]])), "fieldSchema(id) has no corresponding fieldData pass in", 1100),
-    "unknown": (insert(*ONE, sent("x", DataType.INT64, [1])), "fieldName x not exist in collection schema", 65535),
+    "unknown": (insert(*ONE, sent("x", DataType.INT64, [1])), "fieldName x not exist in collection schema", 1100),
     "extra": (
         insert(*ONE, *(sent(f"x{n}", DataType.INT64, [1]) for n in range(9))),
         "more fieldData has pass in",
@@ -100,9 +100,9 @@ INSERTS: dict[str, tuple[Any, str, int]] = {
         "the dim (4) of field data(vector) is not equal to schema dim (2): invalid parameter[expected=2][actual=4]",
         1100,
     ),
-    "nan": (insert(ONE[0], vectors([[1, float("nan")]])), "value 'NaN' is not a number or infinity", 65535),
-    "infinity": (insert(ONE[0], vectors([[1, float("inf")]])), "value '+Inf' is not a number or infinity", 65535),
-    "minus": (insert(ONE[0], vectors([[float("-inf"), 0]])), "value '-Inf' is not a number or infinity", 65535),
+    "nan": (insert(ONE[0], vectors([[1, float("nan")]])), "value 'NaN' is not a number or infinity", 1100),
+    "infinity": (insert(ONE[0], vectors([[1, float("inf")]])), "value '+Inf' is not a number or infinity", 1100),
+    "minus": (insert(ONE[0], vectors([[float("-inf"), 0]])), "value '-Inf' is not a number or infinity", 1100),
     "capacity": (
         insert(*ONE, sent("tags", DataType.ARRAY, [["a", "b", "c"]], element=DataType.VARCHAR)),
         "the length (3) of 0th array exceeds max capacity (2): invalid parameter",
@@ -285,16 +285,16 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     ),
     "empty": (schema(ID, VECTOR, name=""), "collection name should not be empty", 1100),
     "no vector": (schema(ID), "schema does not contain vector field: invalid parameter", 1100),
-    "no key": (schema(VECTOR), "primary key is not specified", 65535),
+    "no key": (schema(VECTOR), "primary key is not specified", 1100),
     "two keys": (
         schema(ID, field("b", is_primary=True), VECTOR),
         "there are more than one primary key, field name = id, b",
-        65535,
+        1100,
     ),
     "key type": (
         schema(field("id", DataType.FLOAT, is_primary=True), VECTOR),
         "the data type of primary key should be Int64 or VarChar",
-        65535,
+        1100,
     ),
     "key default": (
         schema(field("id", is_primary=True, default=1), VECTOR),
@@ -305,17 +305,17 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     "auto id": (
         schema(ID, field("b", auto_id=True), VECTOR),
         "only primary field can speficy AutoID with true, field name = b",
-        65535,
+        1100,
     ),
     "fields": (
         schema(ID, VECTOR, *(field(f"f{n}") for n in range(63))),
         "maximum field's number should be limited to 64",
-        65535,
+        1100,
     ),
     "vectors": (
         schema(ID, *(msgspec.structs.replace(VECTOR, name=f"v{n}") for n in range(11))),
         "maximum vector field's number should be limited to 10",
-        65535,
+        1100,
     ),
     "twice": (schema(ID, VECTOR, VECTOR), "duplicated field name: invalid parameter", 1100),
     "keyword": (
@@ -333,20 +333,20 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     "dim": (
         schema(ID, vector(dim="1")),
         "invalid dimension: 1. should be in range 2 ~ 32768",
-        65535,
+        1100,
     ),
     "dim text": (schema(ID, vector(dim="x")), "the value for dim of field v must be an integer", 1100),
-    "no dim": (schema(ID, vector()), "dimension is not defined in field type params", 65535),
-    "binary dim": (schema(ID, vector(DataType.BINARY_VECTOR, dim="12")), "should be multiple of 8", 65535),
+    "no dim": (schema(ID, vector()), "dimension is not defined in field type params", 1100),
+    "binary dim": (schema(ID, vector(DataType.BINARY_VECTOR, dim="12")), "should be multiple of 8", 1100),
     "binary range": (
         schema(ID, vector(DataType.BINARY_VECTOR, dim="262152")),
         "binary vector dimension should be in range 8 ~ 262144",
-        65535,
+        1100,
     ),
     "sparse dim": (
         schema(ID, vector(DataType.SPARSE_FLOAT_VECTOR, dim="8")),
         "dim should not be specified for sparse vector field v",
-        65535,
+        1100,
     ),
     "no length": (
         schema(ID, VECTOR, field("s", DataType.VARCHAR)),
@@ -373,18 +373,18 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     "element": (
         schema(ID, VECTOR, field("a", DataType.ARRAY, element_type=DataType.JSON)),
         "element type JSON is not supported",
-        65535,
+        1100,
     ),
     "string": (
         schema(ID, VECTOR, field("s", DataType.STRING)),
         "string data type not supported yet, please use VarChar type instead",
-        65535,
+        1100,
     ),
-    "text key": (schema(field("id", DataType.TEXT, is_primary=True), VECTOR), "primary key should be Int64", 65535),
+    "text key": (schema(field("id", DataType.TEXT, is_primary=True), VECTOR), "primary key should be Int64", 1100),
     "text partition key": (
         schema(ID, VECTOR, field("t", DataType.TEXT, is_partition_key=True)),
         "the data type of partition key should be Int64 or VarChar",
-        65535,
+        1100,
     ),
     "text clustering key": (
         schema(ID, VECTOR, field("t", DataType.TEXT, is_clustering_key=True)),
@@ -399,7 +399,7 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     "text element": (
         schema(ID, VECTOR, field("a", DataType.ARRAY, element_type=DataType.TEXT)),
         "element type Text is not supported",
-        65535,
+        1100,
     ),
     "text default": (
         schema(ID, VECTOR, field("t", DataType.TEXT, default="x")),
@@ -420,7 +420,7 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     "default nan": (
         schema(ID, VECTOR, field("d", DataType.FLOAT, default=float("nan"))),
         "is not a number or infinity",
-        65535,
+        1100,
     ),
     "default length": (
         schema(ID, VECTOR, field("d", DataType.VARCHAR, default="abc", type_params={"max_length": "2"})),
@@ -440,22 +440,22 @@ SCHEMAS: dict[str, tuple[Any, str, int]] = {
     "partition keys": (
         schema(ID, VECTOR, field("k", is_partition_key=True), field("l", is_partition_key=True)),
         "there are more than one partition key, field name = k, l",
-        65535,
+        1100,
     ),
     "partition key primary": (
         schema(field("id", is_primary=True, is_partition_key=True), VECTOR),
         "the partition key field must not be primary field",
-        65535,
+        1100,
     ),
     "partition key type": (
         schema(ID, VECTOR, field("k", DataType.INT8, is_partition_key=True)),
         "the data type of partition key should be Int64 or VarChar",
-        65535,
+        1100,
     ),
     "functions": (
         msgspec.structs.replace(schema(ID, VECTOR), functions=(FunctionSchema(0, "f", 4, "", ("id",), ("vector",)),)),
         "MinHash function input field must be a VARCHAR field, got 1 field with type Int64",
-        65535,
+        1100,
     ),
 }
 
@@ -470,8 +470,8 @@ def test_bad_schemas(name: str) -> None:
 @pytest.mark.parametrize(
     ("how", "text", "code"),
     [
-        ({"shard_count": 17}, "maximum shards's number should be limited to 16", 65535),
-        ({"partition_count": 4}, "num_partitions should only be specified with partition key field enabled", 65535),
+        ({"shard_count": 17}, "maximum shards's number should be limited to 16", 1100),
+        ({"partition_count": 4}, "num_partitions should only be specified with partition key field enabled", 1100),
         ({"properties": {"collection.ttl.seconds": "-2"}}, "collection TTL is out of range", 1100),
         ({"properties": {"collection.ttl.seconds": "x"}}, "collection TTL is not a valid positive integer", 1100),
         ({"properties": {"mmap.enabled": "maybe"}}, "invalid mmap.enabled value: maybe, expected: true, false", 1100),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -21,6 +21,7 @@ from elanus.base.errors import CorruptedError, ElanusError
 from elanus.base.limits import MIB
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.backup_manifest import CollectionMoment, Moment
+from elanus.meta.records import Database
 from elanus.model.segment import FileRef
 from elanus.nodes.backup.restore_plan import Moving, Name, ids_of, renamed
 from elanus.nodes.protocols.backup import (
@@ -40,22 +41,42 @@ TOLD_EVERY_BYTES: Final = 256 * MIB
 
 @dataclass(frozen=True)
 class Wanted:
-    """What of a backup is to be restored: collections by their names in it, each with the name that it gets; all where
-    there are none. `access`: users, roles and grants, too."""
+    """The part of a backup to restore. `names` maps collections and `databases` maps whole databases to their new
+    names; if both are empty, everything is restored. `access`: also restore users, roles and grants."""
 
     names: Mapping[Name, Name]
     access: bool = False
+    databases: Mapping[str, str] = field(default_factory=dict)
 
     def chosen(self, backup: Backup) -> tuple[CollectionMoment, ...]:
-        """Those collections, by their new names. BackupError names one that is not there. A collection that gets
-        another name leaves its aliases behind."""
+        """Return the collections under their new names. Raises BackupError if the backup lacks one that is named.
+
+        Aliases move with a whole database, but not with a collection that is renamed by itself.
+        """
         there = {(one.database, one.collection.name): one for one in backup.moment.collections}
-        missing = [name for name in self.names if name not in there]
+        missing = [f"collection {'/'.join(name)}" for name in self.names if name not in there]
+        used = {database for database, _ in there}
+        missing += [f"collection in the database {name}" for name in self.databases if name not in used]
         if missing:
             known = ", ".join(sorted("/".join(name) for name in there))
-            raise BackupError(f"the backup {backup.name} has no collection {'/'.join(missing[0])}; it has {known}")
-        names = self.names or {name: name for name in there}
-        return tuple(renamed(there[old], new) for old, new in names.items())
+            raise BackupError(f"the backup {backup.name} has no {missing[0]}; it has {known}")
+        if not self.names and not self.databases:
+            return backup.moment.collections
+        moved = [
+            msgspec.structs.replace(one, database=self.databases[one.database])
+            for name, one in there.items()
+            if one.database in self.databases and name not in self.names
+        ]
+        return (*moved, *(renamed(there[old], new) for old, new in self.names.items()))
+
+    def renamed_databases(self, backup: Backup) -> tuple[Database, ...]:
+        """Return the backup's databases under their new names, so that each keeps its properties."""
+        replaced = set(self.databases.values())
+        return tuple(
+            msgspec.structs.replace(one, name=self.databases.get(one.name, one.name))
+            for one in backup.moment.databases
+            if one.name in self.databases or one.name not in replaced
+        )
 
 
 async def restore(
@@ -78,7 +99,7 @@ async def restore(
         moved = await Moving(runtime, upload, draft, moment.timestamp).all(collections)
         made = Moment(
             timestamp=moment.timestamp,
-            databases=moment.databases,
+            databases=wanted.renamed_databases(backup),
             collections=moved,
             access=moment.access if wanted.access else None,
         )

@@ -80,7 +80,9 @@ def restore_backup(given: argparse.Namespace) -> None:
         backup = await backup_in(source, given.backup)
         server = ServedBackups(runtime, given.server, given.token)
         try:
-            made = await restore(runtime, source, server, backup, Wanted(dict(given.names), given.access), _say)
+            made = await restore(
+                runtime, source, server, backup, Wanted(dict(given.names), given.access, dict(given.databases)), _say
+            )
         finally:
             server.close()
         names = ", ".join(sorted(f"{one.database}/{one.collection.name}" for one in made))

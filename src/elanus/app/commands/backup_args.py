@@ -52,6 +52,15 @@ def add(commands: Any) -> None:
         dest="names",
         help="only this one, perhaps by another name; as often as needed",
     )
+    command.add_argument(
+        "--database",
+        metavar="NAME[=NEW]",
+        action="append",
+        default=[],
+        type=_renaming,
+        dest="databases",
+        help="restore this database with its collections, aliases and properties, optionally as NEW; repeatable",
+    )
     command.add_argument("--access", action="store_true", help="bring users, roles and their rights, too")
     command.set_defaults(action=lambda given: import_module(_WORK).restore_backup(given))
 
@@ -72,11 +81,16 @@ def _count(text: str) -> int:
     return int(text)
 
 
-def _names(text: str) -> tuple[tuple[str, str], tuple[str, str]]:
+def _renaming(text: str) -> tuple[str, str]:
     old, sign, new = text.partition("=")
     if not old or (sign and not new):
         raise argparse.ArgumentTypeError(f"{text!r} is not NAME or NAME=NEW")
-    return _name(old), _name(new or old)
+    return old, new or old
+
+
+def _names(text: str) -> tuple[tuple[str, str], tuple[str, str]]:
+    old, new = _renaming(text)
+    return _name(old), _name(new)
 
 
 def _name(text: str) -> tuple[str, str]:

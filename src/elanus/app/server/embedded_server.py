@@ -30,7 +30,7 @@ from collections.abc import AsyncIterator
 
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings
-from elanus.app.embedded import BUSY, GREETING, PRESENCE_SOCKET, READY, REFUSED, SERVER_SOCKET
+from elanus.app.embedded import BUSY, GREETING, PRESENCE_SOCKET, READY, REFUSED, SERVER_SOCKET, UNUSABLE
 from elanus.app.server.serve import Companion, Running, leave, run
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import ElanusError, InUseError
@@ -50,7 +50,7 @@ def main(data: str, socket_dir: str) -> None:
     try:
         _run(data, socket_dir)
     except ElanusError as error:
-        _say(f"{REFUSED}{error.message}")
+        _say(f"{REFUSED if isinstance(error, InUseError) else UNUSABLE}{error.message}")
     finally:
         lock.release()
     leave(0)

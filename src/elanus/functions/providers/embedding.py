@@ -160,7 +160,7 @@ def _tei(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
         raise RequestError("endpoint: [] is not a valid http/https link")
     batch = wanted.params.count("max_client_batch_size", 32)
     endpoint = wanted.endpoint(wanted.address_named("/embed"), batch, wanted.optional_key())
-    fixed = tei_truncation(wanted)
+    fixed = tei_truncation(wanted) | without_empty({"dimensions": output.dimension or None})
     prompts = (wanted.params.text("ingestion_prompt"), wanted.params.text("search_prompt"))
 
     def body(texts: Sequence[str], is_query: bool) -> object:
@@ -173,7 +173,7 @@ def _tei(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
 def tei_truncation(wanted: Wanted) -> dict[str, Any]:
     """What Text Embeddings Inference is told of texts that are too long for the model."""
     direction = wanted.params.choice("truncation_direction", ("Left", "Right"))
-    return without_empty({"truncate": wanted.params.truth("truncate") or None, "truncation_direction": direction})
+    return {"truncate": wanted.params.truth("truncate"), **without_empty({"truncation_direction": direction})}
 
 
 def _huggingface(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:

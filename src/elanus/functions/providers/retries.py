@@ -21,7 +21,7 @@ from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.telemetry.metrics import METRICS
 from elanus.functions.providers.http import HttpAnswer, HttpListener, Post
-from elanus.model.errors import FunctionUnavailableError, RequestError
+from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
 
 T = TypeVar("T")
 
@@ -106,7 +106,7 @@ class ProviderCalls:
             if answer.status == HTTPStatus.OK:
                 return answer.value  # type: ignore[return-value]  # `read` has made it
             if not may_pass(answer.status):
-                raise RequestError(failure(provider, answer))
+                raise ProviderRefusedError(failure(provider, answer))
             pause_s = backoff.next_s()
             asked_s = seconds_until(answer.retry_after, clock.now_ms())
             if asked_s is None:

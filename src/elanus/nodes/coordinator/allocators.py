@@ -86,6 +86,10 @@ class IdAllocator:
             self._free = Range(given.end, self._free.end)
             return given
 
+    async def allocate_handle(self) -> int:
+        """Return an id for a job or a pin, which clients send back. It is exact as a JavaScript number."""
+        return (await self.allocate(1)).first % 2**53
+
     async def _extend(self, count: int) -> None:
         stored = await fetch(self._meta, IdBound, ID_BOUND)
         first = compose(self._clock.now_ms()) if stored is None else stored.record.value

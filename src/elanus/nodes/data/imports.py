@@ -15,7 +15,7 @@ from typing import Final
 
 import numpy as np
 
-from elanus.base.errors import Action, CorruptedError, ElanusError
+from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.process.memory_budget import Consumer
@@ -90,6 +90,10 @@ class Importer:
                 found[name] = await self._objects.map(key)
             except ObjectNotFoundError:
                 raise ImportFailedError(f"the object store has no file {name}") from None
+            except StorageError as error:
+                if isinstance(error.__cause__, IsADirectoryError | NotADirectoryError):
+                    raise ImportFailedError(f"{name} is not a file; name each file of a directory") from None
+                raise
         return found
 
     async def take_in(self, task: ImportTask) -> tuple[ImportedSegment, ...]:

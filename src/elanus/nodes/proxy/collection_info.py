@@ -116,7 +116,7 @@ class CollectionEntry(RowRules):
 
 
 class UnknownPartitionNameError(RequestError):
-    """An unknown partition in a read. Milvus uses code 65535 here, but 200 in other calls."""
+    """An unknown partition in a read. Milvus uses code 1100 here, but 200 in other calls."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"partition name {name} not found")

@@ -11,11 +11,12 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from elanus.base.parse_int import whole_number
 from elanus.model.requests import CollectionRequest
 from elanus.wire.convert.encode import SEGMENT_LEVEL
 from elanus.wire.rest import bodies as b
 from elanus.wire.rest import imports
-from elanus.wire.rest.caller import RestCaller
+from elanus.wire.rest.caller import BadFormatError, RestCaller
 from elanus.wire.rest.schemas import function_of
 
 Answering: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
@@ -128,8 +129,8 @@ class FunctionNameBody(b.CollectionBody, frozen=True, kw_only=True):
 class SegmentsBody(b.Body, frozen=True, kw_only=True):
     """Some segments of a collection; all where none is named."""
 
-    collection_id: int = msgspec.field(name="collectionID")
-    segment_ids: list[int] = msgspec.field(name="segmentIDs", default_factory=list)
+    collection_id: int | str = msgspec.field(name="collectionID", default=0)
+    segment_ids: list[int | str] = msgspec.field(name="segmentIDs", default_factory=list)
 
 
 class AnalyzerBody(b.Body, frozen=True, kw_only=True):
@@ -263,13 +264,14 @@ async def analyze(caller: RestCaller, body: AnalyzerBody) -> Any:
 
 async def describe_segments(caller: RestCaller, body: SegmentsBody) -> Any:
     """The segments. Elanus has no files of the kinds that Milvus lists here."""
-    request = CollectionRequest(database=caller.database_of(body), collection_id=body.collection_id)
+    collection_id, *segment_ids = map(_id, (body.collection_id, *body.segment_ids))
+    request = CollectionRequest(database=caller.database_of(body), collection_id=collection_id)
     infos = await caller.perform("GetPersistentSegmentInfo", request)
-    shown = [
+    shown: list[dict[str, Any]] = [
         {
-            "segmentID": one.segment_id,
-            "collectionID": one.collection_id,
-            "partitionID": one.partition_id,
+            "segmentID": caller.id_of(one.segment_id),
+            "collectionID": caller.id_of(one.collection_id),
+            "partitionID": caller.id_of(one.partition_id),
             "vChannel": one.vchannel,
             "numRows": one.row_count,
             "state": one.state,
@@ -280,9 +282,16 @@ async def describe_segments(caller: RestCaller, body: SegmentsBody) -> Any:
             "statsLogs": [],
         }
         for one in infos
-        if not body.segment_ids or one.segment_id in body.segment_ids
+        if not segment_ids or one.segment_id in segment_ids
     ]
     return {"segmentInfos": shown}
+
+
+def _id(given: int | str) -> int:
+    number = whole_number(str(given))
+    if number is None:
+        raise BadFormatError(f"error: the id {given} is not an integer")
+    return number
 
 
 def _nothing(body: Any) -> dict[str, Any]:

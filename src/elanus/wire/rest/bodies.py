@@ -72,9 +72,10 @@ class CompactBody(CollectionBody, frozen=True, kw_only=True):
 
 
 class JobBody(Body, frozen=True, kw_only=True):
-    """A compaction, by its number."""
+    """A compaction. Its id is `jobID`, or `compactionID`, the name under which `compact` returns it."""
 
-    job_id: int | str = msgspec.field(name="jobID")
+    job_id: int | str = msgspec.field(default=0, name="jobID")
+    compaction_id: int | str = msgspec.field(default=0, name="compactionID")
 
 
 # --- schemas --------------------------------------------------------------------------------------------------------

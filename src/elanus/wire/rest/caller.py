@@ -11,6 +11,9 @@ import msgspec
 from elanus.base.errors import Action, ElanusError
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_weighed
+from elanus.model.errors import CollectionNotFoundError
+from elanus.model.requests import CollectionReply, CollectionRequest
+from elanus.wire.status import missing_collection_text
 
 T = TypeVar("T")
 JSON_BYTE_US: Final = 0.02
@@ -52,6 +55,12 @@ class UnwritableRowsError(RestError):
         super().__init__(f"fail to deal the insert data, error: {error}")
 
 
+class NoCollectionError(RestError):
+    """100: a missing collection, in DescribeCollection's wording, which REST clients match on."""
+
+    code = CollectionNotFoundError.code
+
+
 class BadKeyError(RestError):
     """1806."""
 
@@ -80,6 +89,19 @@ class RestCaller:
     def database_of(self, body: Any) -> str:
         """The request's own database, or the caller's."""
         return str(body.db_name) or self.database
+
+    def id_of(self, number: int) -> int | str:
+        """Return a 64-bit id as the client wants it: as a string if it would round a JSON number."""
+        return number if self.takes_int64 else str(number)
+
+    async def describe(self, body: Any) -> CollectionReply:
+        """Describe the collection that `body` names. Raises NoCollectionError if it does not exist."""
+        request = CollectionRequest(database=self.database_of(body), collection=body.collection_name)
+        try:
+            reply: CollectionReply = await self.perform("DescribeCollection", request)
+        except CollectionNotFoundError as error:
+            raise NoCollectionError(missing_collection_text(request)) from error
+        return reply
 
     async def converted(self, size_bytes: int, function: Callable[..., T], *arguments: Any) -> T:
         """`function(*arguments)`, which reads or writes that much JSON; off the event loop if it is much."""

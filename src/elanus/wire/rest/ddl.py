@@ -11,7 +11,6 @@ from elanus.model.requests import (
     AddFieldRequest,
     AliasRequest,
     AlterPropertiesRequest,
-    CollectionReply,
     CollectionRequest,
     CompactRequest,
     CreateCollectionRequest,
@@ -88,7 +87,7 @@ async def has_collection(caller: RestCaller, body: b.CollectionBody) -> Any:
 
 async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any:
     named = _collection(caller, body)
-    reply: CollectionReply = await caller.perform("DescribeCollection", CollectionRequest(**named))
+    reply = await caller.describe(body)
     vector = next(iter(reply.schema.vector_fields), None)
     notes: list[str] = []
     state = await _if_known(caller, "GetLoadState", PartitionsRequest(**named), notes)
@@ -96,7 +95,7 @@ async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any
     indexes = await _if_known(caller, "DescribeIndex", index, notes) or ()
     data = {
         "collectionName": reply.name,
-        "collectionID": reply.collection_id,
+        "collectionID": caller.id_of(reply.collection_id),
         "description": reply.schema.description,
         "autoId": reply.schema.primary.auto_id,
         "fields": [field_object(one) for one in reply.schema.fields if not one.is_dynamic and not one.struct_name],
@@ -256,9 +255,10 @@ async def compact(caller: RestCaller, body: b.CompactBody) -> Any:
 
 
 async def compaction_state(caller: RestCaller, body: b.JobBody) -> Any:
-    compaction_id = whole_number(text(body.job_id))
+    given = text(body.job_id or body.compaction_id)
+    compaction_id = whole_number(given)
     if compaction_id is None:
-        raise BadParameterError("jobID is not a whole number", expected="a whole number", actual=text(body.job_id))
+        raise BadParameterError("jobID is not a whole number", expected="a whole number", actual=given)
     state = await caller.perform("GetCompactionState", compaction_id)
     return {
         "compactionID": compaction_id,

@@ -13,8 +13,6 @@ from elanus.index.columns.vector_arrays import padded_lists
 from elanus.model.columns import Column
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
 from elanus.model.requests import (
-    CollectionReply,
-    CollectionRequest,
     Consistency,
     DeleteRequest,
     FunctionScore,
@@ -43,9 +41,7 @@ _COUNT: Final = "count(*)"
 
 async def schema_of(caller: RestCaller, body: b.CollectionBody) -> CollectionSchema:
     """The schema of the collection that the request names."""
-    request = CollectionRequest(database=caller.database_of(body), collection=body.collection_name)
-    reply: CollectionReply = await caller.perform("DescribeCollection", request)
-    return reply.schema
+    return (await caller.describe(body)).schema
 
 
 # --- writes ---------------------------------------------------------------------------------------------------------

@@ -1,12 +1,14 @@
-"""Bodies of requests into values.
+"""Decodes REST request bodies as leniently as Go's `encoding/json`, which Milvus uses.
 
-A body is taken as Milvus takes it: a member that is null counts as left out, names may differ in case, and members that
-a call does not have are passed over. Most bodies have nothing of the kind and are decoded at once; only the others are
-put right first.
+A null body or member counts as absent, names match in any case, unknown members are ignored, anything after the first
+JSON value is ignored, and half of a surrogate pair becomes U+FFFD. Invalid UTF-8 is still rejected, because replacing
+it would silently damage text in another encoding. Most bodies need none of this and are decoded in one pass.
 """
 
 from __future__ import annotations
 
+import json
+import re
 from functools import cache
 from typing import Any, Final
 
@@ -16,6 +18,7 @@ from msgspec import inspect
 from elanus.model.errors import UnsupportedError
 from elanus.wire.rest.caller import BadFormatError, MissingError
 
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _MISSING_WORDS: Final = ("missing required field", "of length >= 1")
 _UNSERVED: Final = frozenset(
     name.lower()
@@ -34,14 +37,26 @@ def body_of(kind: type, data: bytes) -> Any:
     try:
         try:
             return _decoder(kind).decode(data)
-        except msgspec.ValidationError:
-            return msgspec.convert(_meant(_shape(kind), msgspec.json.decode(data)), kind)
+        except msgspec.DecodeError:
+            value = _first_value(data)
+            return msgspec.convert(_meant(_shape(kind), {} if value is None else value), kind)
     except msgspec.ValidationError as error:
         if any(words in str(error) for words in _MISSING_WORDS):
             raise MissingError(error) from error
         raise BadFormatError(f"error: {error}") from error
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise BadFormatError(f"error: {error}") from error
+
+
+def _first_value(data: bytes) -> Any:
+    """Decode the first JSON value in `data`. Raises DecodeError or ValueError if there is none."""
+    try:
+        return msgspec.json.decode(data)
+    except msgspec.DecodeError:
+        text = data.decode().lstrip(" \t\r\n")
+        value, _ = json.JSONDecoder().raw_decode(text)
+        repaired = _SURROGATE.sub("\ufffd", json.dumps(value, ensure_ascii=False))
+        return msgspec.json.decode(repaired)  # Rejects NaN and Infinity, which `json` accepts.
 
 
 @cache
@@ -61,16 +76,16 @@ def _meant(info: inspect.Type, value: Any) -> Any:
             value = _meant(one, value)
     elif isinstance(info, inspect.StructType) and isinstance(value, dict):
         return _members(info, value)
-    elif isinstance(info, inspect.ListType) and isinstance(value, list) and _has_members(info.item_type):
-        return [_meant(info.item_type, one) for one in value]
-    elif isinstance(info, inspect.DictType) and isinstance(value, dict) and _has_members(info.value_type):
-        return {name: _meant(info.value_type, one) for name, one in value.items()}
+    elif isinstance(info, inspect.ListType) and isinstance(value, list) and _is_typed(info.item_type):
+        return [_meant(info.item_type, one) for one in value if one is not None]
+    elif isinstance(info, inspect.DictType) and isinstance(value, dict) and _is_typed(info.value_type):
+        return {name: _meant(info.value_type, one) for name, one in value.items() if one is not None}
     return value
 
 
-def _has_members(info: inspect.Type) -> bool:
-    kinds = info.types if isinstance(info, inspect.UnionType) else (info,)
-    return any(isinstance(kind, inspect.StructType) for kind in kinds)
+def _is_typed(info: inspect.Type) -> bool:
+    """Return whether items of this type are options. Rows and vectors are data, and keep their nulls."""
+    return not isinstance(info, inspect.AnyType | inspect.DictType)
 
 
 def _members(info: inspect.StructType, value: dict[str, Any]) -> dict[str, Any]:

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.model.columns import Column
 from elanus.model.elements import element_vectors, filled, given, given_vectors
 from elanus.model.requests import IncomingField, OutgoingField
 from elanus.model.schema import CollectionSchema, FieldSchema
@@ -36,11 +37,35 @@ _ELEMENTS: Final = {
 def columns_of(
     schema: CollectionSchema, rows: Sequence[Mapping[str, Any]], *, partial: bool
 ) -> tuple[IncomingField, ...]:
-    """See `rows.written`. UnwritableRowsError."""
+    """Convert JSON rows to columns. Raises UnwritableRowsError (1804) if a row does not fit the schema."""
     try:
-        return from_json.columns_of(schema, rows, partial=partial)
+        columns = from_json.columns_of(schema, rows, partial=partial)
     except from_json.WrittenValueError as error:
         raise UnwritableRowsError(error.message) from error
+    sent = {one.name: one.column for one in columns}
+    for field in schema.fields:
+        fault = _fault(field, sent.get(field.name), partial=partial)
+        if fault:
+            raise UnwritableRowsError(fault)
+    return columns
+
+
+def _fault(field: FieldSchema, column: Column | None, *, partial: bool) -> str:
+    """Return why the column does not fit its field, for the faults that Milvus's REST layer finds itself."""
+    is_optional = field.nullable or field.default is not None or field.is_dynamic
+    if column is None:
+        is_generated = field.auto_id or field.is_function_output
+        if is_optional or is_generated or field.element_nullable or partial:
+            return ""
+        return f"the rows have no field {field.struct_name or field.name}"
+    if field.is_function_output:
+        return f"field {field.name} is filled by a function: leave it out"
+    if column.valid is not None and not is_optional:
+        return f"field {field.name} is not nullable, and row {int(np.argmin(column.valid))} has null"
+    if isinstance(column.values, np.ndarray) and column.values.ndim == 2 and column.values.shape[1] != field.width:
+        dimension = column.values.shape[1] * field.dimension // field.width
+        return f"the dim ({dimension}) of field data({field.name}) is not equal to schema dim ({field.dimension})"
+    return ""
 
 
 # --- into rows ------------------------------------------------------------------------------------------------------

@@ -152,7 +152,7 @@ async def restore(caller: RestCaller, body: RestoreBody) -> Any:
         new_database=body.target_db_name,
         new_name=body.target_collection_name,
     )
-    return {"jobId": await caller.perform("RestoreSnapshot", request)}
+    return {"jobId": caller.id_of(await caller.perform("RestoreSnapshot", request))}
 
 
 async def restore_external(caller: RestCaller, body: RestoreExternalBody) -> Any:
@@ -160,7 +160,7 @@ async def restore_external(caller: RestCaller, body: RestoreExternalBody) -> Any
     request = RestoreExternalRequest(
         database=caller.database_of(body), new_name=body.target_collection_name, file=body.snapshot_metadata_uri
     )
-    return {"jobId": await caller.perform("RestoreExternalSnapshot", request)}
+    return {"jobId": caller.id_of(await caller.perform("RestoreExternalSnapshot", request))}
 
 
 async def describe_restore(caller: RestCaller, body: SnapshotJobBody) -> Any:

@@ -26,7 +26,7 @@ class Compaction(Service):
     async def compact(self, request: CompactRequest) -> CompactReply:
         leader = self.leader
         record = leader.catalog.collection(request).record
-        compaction_id = (await leader.ids.allocate(1)).first
+        compaction_id = await leader.ids.allocate_handle()
         key = None
         if request.major:
             key = next((field for field in record.schema.fields if field.is_clustering_key), None)

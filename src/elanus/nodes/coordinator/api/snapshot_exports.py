@@ -71,7 +71,7 @@ class SnapshotExports(Service):
                 leader, runtime = self.leader, self.leader.context.runtime
                 stored, snapshot = await self._snapshots.find(request)
                 moment = for_others(await self._snapshots.read_backup_point(stored.record))
-                job_id = (await leader.ids.allocate(1)).first
+                job_id = await leader.ids.allocate_handle()
                 export = SnapshotExport(
                     place=request.place,
                     file=f"{request.place.rstrip('/')}/{backup_key(backup_name(moment, runtime.random.token()))}",

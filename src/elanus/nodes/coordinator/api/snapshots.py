@@ -153,7 +153,7 @@ class Snapshots(Service):
         async with self.ddl.exclusive():
             leader = self.leader
             stored, snapshot = await self.find(request)
-            now_ms, pin_id = leader.context.runtime.clock.now_ms(), (await leader.ids.allocate(1)).first
+            now_ms, pin_id = leader.context.runtime.clock.now_ms(), await leader.ids.allocate_handle()
             pins = {number: until_ms for number, until_ms in snapshot.pins.items() if until_ms > now_ms}
             pins[pin_id] = now_ms + 1000 * (request.ttl_s or PIN_S)
             await leader.keeping.change_snapshot(stored, msgspec.structs.replace(snapshot, pins=pins))

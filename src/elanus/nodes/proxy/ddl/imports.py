@@ -50,7 +50,7 @@ class ImportCalls:
         unknown = next((name for name in names if paths.imported(name) is None), None)
         if unknown is not None:
             raise ImportFailedError(
-                f"{unknown} is not a file to import: name one in the server's object store, in letters, digits and ._-/"
+                f"{unknown} is not a file to import: give a path in the server's object store, without hidden parts"
             )
         _check_options(request)
         return await self._coordinator.begin_import(request)

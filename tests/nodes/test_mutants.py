@@ -30,8 +30,10 @@ from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import CompactTask, DeleteRange, SegmentRead
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.segment.sealed import SealedSegment
 from elanus.testing.harness.standalone import Options, VirtualBackend, World
 from elanus.wal.local.log import FileLog
@@ -217,10 +219,10 @@ def shards(kind: type[Shard]) -> type[Roles]:
     return nodes(streaming=Broken)
 
 
-class RunningAhead(StreamingNode):
+class EagerTruncator(WalTruncator):
     """Moves the start of replay over everything applied, covered or not."""
 
-    async def _release_log(self, owned: Any) -> None:
+    async def truncate(self, owned: Any) -> None:
         record = await fetch_channel(self._storage.meta, owned.channel.pchannel)
         assert record is not None
         moved = advance_replay(record, owned.channel.applied, owned.channel.stamps.last)
@@ -228,13 +230,25 @@ class RunningAhead(StreamingNode):
         await self._log.truncate(owned.channel.pchannel, owned.channel.applied)
 
 
-class Repeating(StreamingNode):
+class RunningAhead(StreamingNode):
+    """Truncates with `EagerTruncator`."""
+
+    def connect(self, *arguments: Any) -> None:
+        super().connect(*arguments)
+        self._truncator.__class__ = EagerTruncator
+
+
+class RepeatingRecovery(ChannelRecovery):
     """Replays records that the manifest already holds."""
 
-    async def _load_shards(self, channel: Any) -> None:
-        await super()._load_shards(channel)
+    async def load_shards(self, channel: Any) -> None:
+        await super().load_shards(channel)
         for shard in channel.shards.values():
             shard.manifest = msgspec.structs.replace(shard.manifest, flushed_through=ORIGIN)
+
+
+class Repeating(StreamingNode):
+    recovery_kind = RepeatingRecovery
 
 
 class OneStampPerMillisecond(Stamps):

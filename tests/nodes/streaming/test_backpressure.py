@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, cast
 
@@ -9,9 +10,17 @@ import pytest
 
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import DiskFullError, ElanusError
-from elanus.base.process.memory_budget import MemoryFullError
+from elanus.base.process.memory_budget import MemoryBudget, MemoryFullError
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 from tests.nodes.node_calls import Client, rows
+
+LIMIT_BYTES = 1 << 40
+
+
+def _roles(context: ProcessContext, share: Callable[[], float]) -> Roles:
+    """Return roles whose process is measured to hold `share()` of its budget."""
+    budget = MemoryBudget(LIMIT_BYTES, context.runtime.clock, lambda: int(share() * LIMIT_BYTES))
+    return Roles(replace(context, runtime=replace(context.runtime, memory=budget)))
 
 
 @pytest.mark.parametrize("error", [MemoryFullError, DiskFullError])
@@ -19,7 +28,7 @@ def test_a_node_without_room_takes_no_writes(error: type[ElanusError]) -> None:
     memory_share, free_bytes = 0.5, 1 << 40
 
     def make(context: ProcessContext) -> Roles:
-        return Roles(replace(context, free_bytes=lambda: free_bytes, memory_share=lambda: memory_share))
+        return _roles(replace(context, free_bytes=lambda: free_bytes), lambda: memory_share)
 
     async def scenario(world: ClusterWorld) -> None:
         nonlocal memory_share, free_bytes
@@ -48,14 +57,14 @@ def test_writes_wait_the_longer_the_less_memory_is_left() -> None:
     memory_share = 0.0
 
     def make(context: ProcessContext) -> Roles:
-        return Roles(replace(context, memory_share=lambda: memory_share))
+        return _roles(context, lambda: memory_share)
 
     async def scenario(world: ClusterWorld) -> None:
         nonlocal memory_share
         client = Client(cast("Any", world), "c")
         await client.create()
         lasted_s = []
-        for share in (0.5, 0.85, 0.9, 0.95):
+        for share in (0.5, 0.85, 0.9, 0.9499):
             memory_share = share
             await world.sleep(1.0)
             began_s = world.clock.monotonic_s()

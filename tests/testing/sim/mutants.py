@@ -29,6 +29,7 @@ from elanus.nodes.streaming.channel import Channel
 from elanus.nodes.streaming.delegator import Evidence
 from elanus.nodes.streaming.flush import Flusher
 from elanus.nodes.streaming.node import StreamingNode
+from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import Stamps
 from elanus.objects import paths
@@ -231,18 +232,22 @@ class Trusting(StreamingNode):
         return owned
 
 
+class CarelessRecovery(ChannelRecovery):
+    async def load_shards(self, channel: Any) -> None:
+        await super().load_shards(channel)
+        for shard in channel.shards.values():
+            shard.__class__ = broken.CarelessShard
+
+
 class Careless(StreamingNode):
     """Its shards know of no conflict."""
+
+    recovery_kind = CarelessRecovery
 
     def new_shard(self, change: Any, before: Any) -> Any:
         shard = super().new_shard(change, before)
         shard.__class__ = broken.CarelessShard
         return shard
-
-    async def _load_shards(self, channel: Any) -> None:
-        await super()._load_shards(channel)
-        for shard in channel.shards.values():
-            shard.__class__ = broken.CarelessShard
 
 
 class Uncutting(Channel):
@@ -330,15 +335,19 @@ class Uncut(Shard):
         return
 
 
-class Replaying(StreamingNode):
+class ReplayingRecovery(ChannelRecovery):
     """Takes in again what its shards' manifests hold."""
 
-    async def _load_shards(self, channel: Any) -> None:
-        await super()._load_shards(channel)
+    async def load_shards(self, channel: Any) -> None:
+        await super().load_shards(channel)
         for shard in channel.shards.values():
             shard.__class__ = Uncut
             shard.manifest = msgspec.structs.replace(shard.manifest, flushed_through=ORIGIN, timestamp_max=0)
             shard.last_timestamp, shard.last_position = 0, ORIGIN
+
+
+class Replaying(StreamingNode):
+    recovery_kind = ReplayingRecovery
 
 
 ALWAYS = absent("no such key")

@@ -166,6 +166,21 @@ class LogSettings(Section, frozen=True, kw_only=True):
         int,
         Meta(ge=64 * KIB, le=4 * GIB, description="A log file of this size is followed by a new one."),
     ] = 64 * MIB
+    bytes_max: Annotated[
+        int,
+        Meta(ge=64 * KIB, description="A shard that pins more than this of its channel's WAL is flushed."),
+    ] = 1 * GIB
+    obsolete_bytes_max: Annotated[
+        int,
+        Meta(
+            ge=64 * KIB,
+            description="A shard is flushed when the WAL that it pins exceeds its channel's growing data by this much.",
+        ),
+    ] = 64 * MIB
+    age_s_max: Annotated[
+        float,
+        Meta(ge=1.0, description="A shard that has pinned the WAL for this many seconds is flushed, even if busy."),
+    ] = 3600.0
 
 
 class SegmentSettings(Section, frozen=True, kw_only=True):

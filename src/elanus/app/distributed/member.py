@@ -14,7 +14,6 @@ from typing import Final
 from elanus.app.config.settings import SettingsError
 from elanus.app.server.roles import Roles
 from elanus.base.errors import ElanusError
-from elanus.base.process.malloc_tuning import machine_memory_bytes
 from elanus.meta.records import NodeRecord
 from elanus.nodes.cluster.coordinator_client import PATIENCE_S, active_coordinator
 from elanus.nodes.cluster.membership import Membership, Registration, draw_node_id
@@ -139,7 +138,10 @@ class ClusterProcess:
             return 0
         objects, segment = self._context.objects, self._context.settings.segment
         cached = objects.lent_bytes_max if isinstance(objects, Lender) else 0
-        return min((one for one in (cached, machine_memory_bytes(), segment.loaded_bytes_max) if one), default=0)
+        return min(
+            (one for one in (cached, self._context.settings.memory.limit_bytes(), segment.loaded_bytes_max) if one),
+            default=0,
+        )
 
     # --- the end ----------------------------------------------------------------------------------------------------
     async def drain(self, patience_s: float) -> bool:

@@ -25,7 +25,6 @@ from elanus.app.server.listener import ClientServer, client_server, listen
 from elanus.app.server.metrics import cpu_seconds, merged, resident_bytes
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
-from elanus.base.process.malloc_tuning import memory_share
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdUpkeep, keep_history, unsafe
@@ -93,7 +92,6 @@ class Node:
             serving_threads=host.serving_threads,
             building_threads=host.building_threads,
             while_leading=self._keep_history if is_etcd(cluster.meta) and cluster.meta_history_s else None,
-            memory_share=memory_share,
         )
         transport = StreamTransport(
             link_of(cluster, cluster_id, settings.server.stop_grace_s),

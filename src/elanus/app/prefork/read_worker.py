@@ -19,7 +19,6 @@ from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles
 from elanus.base.errors import ReplyLostError, UnavailableError
-from elanus.base.process.malloc_tuning import memory_share
 from elanus.link.transport import Link, StreamTransport
 from elanus.nodes.protocols.contracts import Coordinator, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.transport import Transport
@@ -115,7 +114,6 @@ class ReadWorker:
                 settings,
                 partial(host.runtime.files.free_bytes, folder),
                 serving_threads=host.serving_threads,
-                memory_share=memory_share,
             )
             return Roles(context)
 

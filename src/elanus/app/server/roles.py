@@ -35,7 +35,8 @@ from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.proxy.shard_router import PATIENCE_S
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.flush import Storage
-from elanus.nodes.streaming.node import StreamingLimits, StreamingNode
+from elanus.nodes.streaming.limits import StreamingLimits
+from elanus.nodes.streaming.node import StreamingNode
 from elanus.objects.export_locations import Places
 from elanus.objects.store import ObjectStore
 from elanus.search.execute import Execution
@@ -48,8 +49,7 @@ T = TypeVar("T")
 @dataclass(frozen=True, slots=True)
 class ProcessContext:
     """What one process stands on. `free_bytes`: room left on the disk of the log, where it has one. `threads`: how many
-    serve, and how many build. `while_leading`: runs in whichever process has the active coordinator.
-    `memory_share`: what the process holds of the memory it may use."""
+    serve, and how many build. `while_leading`: runs in whichever process has the active coordinator."""
 
     runtime: Runtime
     meta: MetaStore
@@ -61,7 +61,6 @@ class ProcessContext:
     serving_threads: int = 1
     building_threads: int = 1
     while_leading: Callable[[], Coroutine[Any, Any, None]] | None = None
-    memory_share: Callable[[], float] = float
 
 
 class Border(Protocol):
@@ -117,7 +116,7 @@ class Roles:
         """A streaming node; still to be connected."""
         context = self.context
         settings = context.settings
-        storage = Storage(context.runtime, context.meta, context.objects, context.free_bytes, context.memory_share)
+        storage = Storage(context.runtime, context.meta, context.objects, context.free_bytes)
         limits = StreamingLimits(
             growing_bytes_max=settings.segment.flush_bytes_max,
             growing_bytes_stop=settings.segment.growing_bytes_max,
@@ -128,6 +127,9 @@ class Roles:
             segment_ratio=settings.index.segment_ratio,
             memory_share_slow=settings.quotas.memory_share_slow,
             memory_share_max=settings.quotas.memory_share_max,
+            log_bytes_max=settings.log.bytes_max,
+            log_obsolete_bytes_max=settings.log.obsolete_bytes_max,
+            log_age_s_max=settings.log.age_s_max,
         )
         return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
 

@@ -19,7 +19,6 @@ from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_border
 from elanus.base.process.directory_lock import FolderLock
-from elanus.base.process.malloc_tuning import memory_share
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
 from elanus.model.channel import pchannel_name
@@ -96,7 +95,6 @@ class Standalone:
             partial(runtime.files.free_bytes, folder),
             serving_threads=self._host.serving_threads,
             building_threads=self._host.building_threads,
-            memory_share=memory_share,
         )
 
     async def _listen(self) -> None:

@@ -12,14 +12,13 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from elanus.base.limits import KIB, MIB
+from elanus.base.limits import MIB
 from elanus.base.process.cgroups import group_files
 
 _ARENA_MAX: Final = -8
 _MMAP_THRESHOLD: Final = -3
 _TRIM_THRESHOLD: Final = -1
 _LIMITS: Final = {"": "/sys/fs/cgroup/{}/memory.max", "memory": "/sys/fs/cgroup/memory/{}/memory.limit_in_bytes"}
-_STATUS: Final = Path("/proc/self/status")
 ARENAS: Final = 2
 LARGE_BYTES: Final = 4 * MIB
 """Blocks of at least this size get their own mmap and are returned to the OS when freed."""
@@ -45,19 +44,6 @@ def machine_memory_bytes() -> int:
         text = path.read_text(encoding="ascii").strip() if path.is_file() else ""
         found += [int(text)] if text.isdigit() else []
     return min(found, default=0)
-
-
-def memory_share() -> float:
-    """Return the fraction of the available memory that this process uses, or 0 if the OS does not report it.
-
-    File-backed pages are not counted, because the OS can reclaim them.
-    """
-    try:
-        lines = _STATUS.read_text(encoding="ascii", errors="replace").splitlines()
-    except OSError:
-        return 0.0
-    held_kib = next((int(line.split()[1]) for line in lines if line.startswith("RssAnon:")), 0)
-    return held_kib * KIB / max(machine_memory_bytes(), 1)
 
 
 def keep_heap_small() -> None:

@@ -89,8 +89,7 @@ class MemoryBudget:
         """Memory that no consumer accounted for at the last measurement."""
         self._holders: dict[Consumer, list[_Holder]] = {consumer: [] for consumer in Consumer}
         self._reserved = dict.fromkeys(Consumer, 0)
-        self._queue = asyncio.Lock()
-        self._queued = 0
+        self._reads = AdmissionQueue(self)
 
     # --- accounts ---------------------------------------------------------------------------------------------------
     def track(self, consumer: Consumer, size: Callable[[], int], reclaim: Callable[[int], int] | None = None) -> None:
@@ -115,7 +114,7 @@ class MemoryBudget:
         """Return the memory in use, including what is reserved and not yet allocated."""
         tracked = sum(holder.size() for holders in self._holders.values() for holder in holders)
         reserved = sum(self._reserved.values())
-        if self._measure is not None and (now_s := self._time.monotonic_s()) >= self._measured_s + MEASURE_INTERVAL_S:
+        if self._measure is not None and (now_s := self.clock.monotonic_s()) >= self._measured_s + MEASURE_INTERVAL_S:
             # Growth is attributed to the reservations as far as they go, so that it is not counted twice.
             untracked = self._measure() - tracked
             self.unexplained_bytes = max(min(self.unexplained_bytes, untracked), untracked - reserved, 0)
@@ -152,27 +151,9 @@ class MemoryBudget:
         """Hold the working set of a request during the block, after waiting for room. Reserve once per request: a
         nested reservation can wait for its own parent. Raises MemoryFullError if there is no room in time."""
         if size_bytes > SMALL_REQUEST_BYTES:
-            await self.wait_until(lambda: self.make_room(size_bytes, REQUEST_SHARE), size_bytes)
+            await self._reads.wait_until(lambda: self.make_room(size_bytes, REQUEST_SHARE), size_bytes)
         with self.charge(Consumer.REQUESTS, size_bytes):
             yield
-
-    async def wait_until(self, has_room: Callable[[], bool], size_bytes: int) -> None:
-        """Queue a request, first come first served, until `has_room()`. Raises MemoryFullError after
-        `QUEUE_TIMEOUT_S`, or at once if the queue is full."""
-        if not self._queued and has_room():
-            return
-        if self._queued >= QUEUED_REQUESTS_MAX:
-            raise self.refusal(size_bytes)
-        deadline_s = self._time.monotonic_s() + QUEUE_TIMEOUT_S
-        self._queued += 1
-        try:
-            async with self._queue:
-                while not has_room():
-                    if self._time.monotonic_s() >= deadline_s:
-                        raise self.refusal(size_bytes)
-                    await self._time.sleep(MEASURE_INTERVAL_S)
-        finally:
-            self._queued -= 1
 
     def refusal(self, size_bytes: int = 0) -> MemoryFullError:
         """Return the error for a request that does not fit. It names the consumers, largest first."""
@@ -188,6 +169,34 @@ class MemoryBudget:
         )
 
     @property
-    def _time(self) -> _Clock:
+    def clock(self) -> _Clock:
+        """The clock of a budget that has a limit."""
         assert self._clock is not None, "a budget with a limit needs a clock"
         return self._clock
+
+
+class AdmissionQueue:
+    """Requests that wait for memory, first come first served."""
+
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budget = budget
+        self._head = asyncio.Lock()
+        self._length = 0
+
+    async def wait_until(self, has_room: Callable[[], bool], size_bytes: int = 0) -> None:
+        """Wait until `has_room()`. Raises MemoryFullError after `QUEUE_TIMEOUT_S`, or at once if the queue is full."""
+        if not self._length and has_room():
+            return
+        if self._length >= QUEUED_REQUESTS_MAX:
+            raise self._budget.refusal(size_bytes)
+        clock = self._budget.clock
+        deadline_s = clock.monotonic_s() + QUEUE_TIMEOUT_S
+        self._length += 1
+        try:
+            async with self._head:
+                while not has_room():
+                    if clock.monotonic_s() >= deadline_s:
+                        raise self._budget.refusal(size_bytes)
+                    await clock.sleep(MEASURE_INTERVAL_S)
+        finally:
+            self._length -= 1

@@ -1,57 +1,65 @@
-"""Write backpressure: throttles writes when memory is low, and rejects them before memory or disk runs out.
-
-Reads are unaffected.
-"""
+"""Admission of writes. They are slowed while memory runs short, then queued, and refused before memory or the disk runs
+out. Reads continue."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from elanus.base.errors import DiskFullError, ElanusError
+from elanus.base.errors import DiskFullError, ElanusError, OverloadedError
 from elanus.base.limits import MIB
-from elanus.base.process.memory_budget import MemoryFullError
+from elanus.base.process.memory_budget import AdmissionQueue
 from elanus.nodes.streaming.flush import Storage
+from elanus.nodes.streaming.limits import GROWING_SHARE_STALL, StreamingLimits
+from elanus.nodes.streaming.open_channel import OpenChannels
+from elanus.nodes.streaming.shard import Shard
 
-LOOK_S: Final = 0.5
-"""Maximum age of the cached memory reading."""
 SLOWEST_BYTES_S: Final = 4 * MIB
-"""A channel's write throughput just before writes are rejected for lack of memory."""
+"""The write rate of a channel just before its writes are queued for lack of memory."""
 
 
-class Room:
-    """Throttles writes above `memory_share_slow` of the memory limit, and rejects them above `memory_share_max`.
+class Backpressure:
+    """Admits the writes of one node."""
 
-    Also rejects them while the WAL's disk has less than `free_bytes_min` free.
-    """
-
-    def __init__(
-        self, storage: Storage, memory_share_slow: float, memory_share_max: float, free_bytes_min: int
-    ) -> None:
+    def __init__(self, storage: Storage, limits: StreamingLimits, channels: OpenChannels) -> None:
         self._storage = storage
-        self._memory_share_slow = memory_share_slow
-        self._memory_share_max = memory_share_max
-        self._free_bytes_min = free_bytes_min
-        self._looked_s = float("-inf")
-        self._memory_share = 0.0
+        self._limits = limits
+        self._channels = channels
+        self._budget = storage.runtime.memory
+        self._queue = AdmissionQueue(self._budget)
+
+    async def wait_for_memory(self) -> None:
+        """Return when a write may enter its channel's queue. Raises MemoryFullError if flushes make no room in time."""
+        if self._budget.limit_bytes:
+            await self._queue.wait_until(self._make_room)
+
+    def _make_room(self) -> bool:
+        self._budget.relieve()
+        is_stalled = sum(self._channels.owned_bytes()) > GROWING_SHARE_STALL * self._budget.limit_bytes
+        return not is_stalled and not self._is_memory_full()
+
+    def _is_memory_full(self) -> bool:
+        return self._budget.used_share() > self._limits.memory_share_max and self._limits.memory_share_max < 1.0
+
+    def check(self, shard: Shard) -> None:
+        """Raise OverloadedError if the shard has too much growing data, or DiskFullError if the disk is nearly full."""
+        if shard.growing_bytes > self._limits.growing_bytes_stop:
+            raise OverloadedError(f"{shard.vchannel} holds too much growing data; it is being sealed")
+        if error := self._disk_shortage():
+            raise error
 
     def shortage(self) -> ElanusError | None:
-        """Return the error with which to reject writes now, or None."""
-        if self._held_share() > self._memory_share_max:
-            return MemoryFullError()
-        if self._storage.free_bytes() < self._free_bytes_min:
-            return DiskFullError("disk limit exceeded: too little free space is left for writes")
+        """Return the error that every write is refused with now, if any."""
+        return self._budget.refusal() if self._is_memory_full() else self._disk_shortage()
+
+    def _disk_shortage(self) -> DiskFullError | None:
+        if self._storage.free_bytes() < self._limits.free_bytes_min:
+            return DiskFullError("disk limit exceeded: too little room is left for writes")
         return None
 
     def pause_s(self, size_bytes: int) -> float:
-        """Return the delay for writes of this size, which grows as memory use nears the rejection threshold."""
-        above = self._held_share() - self._memory_share_slow
-        if above <= 0.0:
+        """Return how long to delay a batch of this size: the longer, the closer memory is to being full."""
+        slow, full = self._limits.memory_share_slow, self._limits.memory_share_max
+        above = self._budget.used_share() - slow
+        if above <= 0.0 or slow >= 1.0:
             return 0.0
-        share = above / max(self._memory_share_max - self._memory_share_slow, above)
-        return share * size_bytes / SLOWEST_BYTES_S
-
-    def _held_share(self) -> float:
-        now_s = self._storage.runtime.clock.monotonic_s()
-        if now_s >= self._looked_s + LOOK_S:
-            self._looked_s, self._memory_share = now_s, self._storage.memory_share()
-        return self._memory_share
+        return above / max(full - slow, above) * size_bytes / SLOWEST_BYTES_S

@@ -78,6 +78,7 @@ from elanus.model.wal_records import (
 from elanus.nodes.protocols.contracts import Coordinator, ShardWrite, WriteReply
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.timestamp_allocator import Stamps
+from elanus.nodes.streaming.usage import GrowingUsage, LogMeter
 from elanus.nodes.streaming.write_conflicts import TouchedKeys
 from elanus.objects import paths
 from elanus.segment.growing import TAKEN_BYTE_US
@@ -107,6 +108,18 @@ class _Pending:
         return request.vchannel
 
 
+class WriteAdmission(Protocol):
+    """The part of `backpressure.Backpressure` that a channel uses."""
+
+    def check(self, shard: Shard) -> None:
+        """Reject a write, before it is timestamped, if there is no room for it."""
+        ...
+
+    def pause_s(self, size_bytes: int) -> float:
+        """Return the backpressure delay for writes of this size."""
+        ...
+
+
 class ChannelNode(Protocol):
     """What a channel needs from its streaming node."""
 
@@ -114,12 +127,13 @@ class ChannelNode(Protocol):
         """Create the shard for a creation record that directly follows `before`."""
         ...
 
-    def check_room(self, shard: Shard) -> None:
-        """Reject a write, before it is timestamped, if memory or disk space is short."""
+    @property
+    def backpressure(self) -> WriteAdmission:
+        """The limits on the channel's writes."""
         ...
 
-    def pause_s(self, size_bytes: int) -> float:
-        """Return the backpressure delay for writes of this size."""
+    def shard_dropped(self, channel: Channel, shard: Shard) -> None:
+        """Handle a shard having applied its drop."""
         ...
 
     def batch_applied(self, shards: list[Shard]) -> None:
@@ -149,6 +163,8 @@ class Channel:
         self.shards: dict[str, Shard] = {}
         self.stamps = Stamps(runtime.clock, coordinator)
         self.applied = ORIGIN
+        self.usage = GrowingUsage()
+        self.log_meter = LogMeter()
         self._definitions: deque[tuple[int, Position]] = deque()
         """The number and preceding position of each DDL record that a catalog checkpoint may not cover yet."""
         self._defined = 0
@@ -164,7 +180,7 @@ class Channel:
         self._idle.set()
         self._in_flight: asyncio.Event | None = None
         self._appender: Job | None = None
-        self._closed = False
+        self.is_closed = False
         self.follows = False
 
     # --- ownership --------------------------------------------------------------------------------------------------
@@ -196,7 +212,7 @@ class Channel:
 
     async def close(self) -> None:
         """Append the queued writes, reject later ones, close the WAL, and wake reads that wait for a view."""
-        self._closed = True
+        self.is_closed = True
         for shard in self.shards.values():
             shard.give_up()
         await self._idle.wait()
@@ -226,7 +242,7 @@ class Channel:
 
     async def _report(self, term: int) -> None:
         """Ask the coordinator for a new term, retrying until the call succeeds."""
-        while self.term == term and self._writer is None and not self._closed:
+        while self.term == term and self._writer is None and not self.is_closed:
             try:
                 await self._coordinator.report_failed(self.pchannel, term)
                 return
@@ -234,6 +250,17 @@ class Channel:
                 if error.action not in PASSING:
                     raise
             await self._runtime.clock.sleep(REPORT_RETRY_S)
+
+    def add(self, shard: Shard) -> Shard:
+        """Carry a shard that has no growing rows yet, and return it."""
+        shard.channel_usage = self.usage
+        self.shards[shard.vchannel] = shard
+        return shard
+
+    def drop(self, shard: Shard) -> None:
+        """Free a dropped shard's rows and leave it as a tombstone."""
+        shard.drop()
+        self._node.shard_dropped(self, shard)
 
     def shard(self, vchannel: str) -> Shard:
         """Return the shard. Raises ChannelNotAvailableError, which makes the caller refresh its route."""
@@ -279,7 +306,10 @@ class Channel:
         self._queue.append(_Pending(write, change, size_bytes, reply))
         self._queued_bytes += size_bytes
         self._wake.set()
-        return await asyncio.shield(reply)
+        try:
+            return await asyncio.shield(reply)
+        finally:
+            del reply  # An error's traceback holds this frame, and with it the rows: avoid the reference cycle.
 
     def _refuse_all(self, error: ElanusError) -> None:
         while self._queue:
@@ -293,7 +323,7 @@ class Channel:
             self._idle.clear()
             try:
                 while self._queue:
-                    if pause_s := self._node.pause_s(min(self._queued_bytes, LOG_BATCH_BYTES_MAX)):
+                    if pause_s := self._node.backpressure.pause_s(min(self._queued_bytes, LOG_BATCH_BYTES_MAX)):
                         await self._runtime.clock.sleep(pause_s)
                     await self._append_some()
             finally:
@@ -337,7 +367,7 @@ class Channel:
                 self._fail(writer, error)
             return
         await self._stage(records, size_bytes)
-        self._apply_batch(batch, records, first)
+        self._apply_batch(batch, records, [memoryview(payload).nbytes for payload in payloads], first)
 
     async def _stage(self, records: Sequence[Record], size_bytes: int) -> None:
         """Copy a large insert on a thread, so that applying it does not block the event loop."""
@@ -376,13 +406,13 @@ class Channel:
                 elif pending.change is not None:
                     return self._check_change(pending, pending.change)
         except ElanusError as error:
-            settle(pending.reply, error)
+            settle(pending.reply, error.with_traceback(None))
             return False
         return True
 
     def _check_write(self, write: ShardWrite) -> None:
         shard = self.shard(write.vchannel)
-        self._node.check_room(shard)
+        self._node.backpressure.check(shard)
         if write.schema_version > shard.schema.version:
             raise UnavailableError(f"{write.vchannel} does not know schema version {write.schema_version} yet")
         is_planned = write.guard_timestamp is not None and write.batch is not None
@@ -434,11 +464,11 @@ class Channel:
             write.delete_partition_id,
         )
 
-    def _apply_batch(self, batch: list[_Pending], records: list[Record], first: Position) -> None:
+    def _apply_batch(self, batch: list[_Pending], records: list[Record], sizes: list[int], first: Position) -> None:
         touched = set()
         for offset, (pending, record) in enumerate(zip(batch, records, strict=True)):
             position = first._replace(offset=offset)
-            self.apply(record, position)
+            self.apply(record, position, sizes[offset])
             touched.add(record.vchannel)
             shard = self.shards.get(record.vchannel)
             if shard is not None and shard.quarantine and isinstance(record, WriteRecord):
@@ -448,23 +478,30 @@ class Channel:
                 settle(pending.reply, WriteReply(record.timestamp, position))
         self._node.batch_applied([self.shards[vchannel] for vchannel in sorted(touched) if vchannel in self.shards])
 
-    def apply(self, record: Record, position: Position) -> None:
+    def apply(self, record: Record, position: Position, size_bytes: int) -> None:
         """Apply one durable record, whether freshly appended or replayed."""
         check(position > self.applied, f"{self.pchannel}: position {position} after {self.applied}")
         before, self.applied = self.applied, position
+        self.log_meter.add(position, size_bytes)
         self.stamps.raise_floor(record.timestamp)
         if isinstance(record, DefinitionRecord):
             self._defined = max(self._defined, record.definition.number)
             self._keep_definition(record.definition.number, before)
             return
         shard = self.shards.get(record.vchannel)
+        if shard is not None and not shard.pins_log:
+            # The shard has no record since it last pinned the WAL, so it needs nothing below this one.
+            shard.replay_after = max(shard.replay_after, before)
         if isinstance(record, ChangeRecord):
             if record.change.intent:
                 self._keep_definition(record.change.intent_id, before)
             if shard is None and record.change.kind == ChangeKind.CREATE:
-                shard = self.shards[record.vchannel] = self._node.new_shard(record.change, before)
+                shard = self.add(self._node.new_shard(record.change, before))
             if shard is not None and position > shard.manifest.flushed_through:
+                was_dropped = shard.dropped
                 self._apply_to(shard, record, position)
+                if shard.dropped and not was_dropped:
+                    self.drop(shard)
         elif shard is not None and position > shard.manifest.flushed_through and not shard.dropped:
             self._apply_to(shard, record, position)
 

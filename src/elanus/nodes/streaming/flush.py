@@ -11,8 +11,8 @@ imports, and is removed again if the newest manifest has neither. Rows deleted l
 omitted, and the manifest records the timestamp from which reads are unaffected by that. It never exceeds the last
 covered timestamp, so a read pinned to the shard's latest result stays possible however long the shard is idle.
 
-Afterwards the WAL is needed only above the *previous* manifest's flushed_through. A shard that becomes idle commits its
-manifest once more, unchanged, so that it does not block truncation of the whole channel's WAL.
+Afterwards the WAL is needed only above the *previous* manifest's flushed_through. A shard that is idle, or pins too
+much, commits its manifest once more, unchanged, so that it does not block truncation of the whole channel's WAL.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import msgspec
 import numpy as np
 
 from elanus.base.errors import FencedError
+from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import HIT_US, run_weighed
 from elanus.meta.manifests import Committed, Edit, Manifests, RecentHeads, Refused, ShardEdit
@@ -47,16 +48,12 @@ from elanus.segment.merge import sealed_rows
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """A streaming node's stores.
-
-    `free_bytes`: free space on the WAL's disk. `memory_share`: fraction of memory used.
-    """
+    """A streaming node's stores. `free_bytes` returns the free space on the WAL's disk."""
 
     runtime: Runtime
     meta: MetaStore
     objects: ObjectStore
     free_bytes: Callable[[], int]
-    memory_share: Callable[[], float] = float
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +94,10 @@ class Flusher:
             if work is None:
                 return None
             right = paths.owner_of_term(term)
-            entries = await self._write_segments(shard, work, right)
+            with self._storage.runtime.memory.charge(
+                Consumer.GROWING, sum(one.segment.size_bytes for one in work.readers)
+            ):
+                entries = await self._write_segments(shard, work, right)
             delete_file = await self._write_deletes(shard, work, right)
             edit = _flush_edit(work, entries, delete_file, term)
             manifest = await self._commit(shard, guard, edit, right, work.after)
@@ -122,16 +122,21 @@ class Flusher:
         """Keep rows deleted after this backup timestamp in the files that will cover it."""
         self._moments[vchannel] = timestamp
 
+    def forget(self, vchannel: str) -> None:
+        """Drop the state kept for a shard that will not be flushed again."""
+        self._locks.pop(vchannel, None)
+        self._moments.pop(vchannel, None)
+
     async def settle(self, shard: Shard, guard: Compare, term: int) -> Manifest | None:
-        """Recommit an idle shard's manifest, so that its WAL records can be truncated."""
+        """Recommit a shard's manifest, so that the WAL records that it covers can be truncated."""
         async with self._locks.setdefault(shard.vchannel, asyncio.Lock()):
-            if shard.has_unflushed or shard.replay_after >= shard.manifest.flushed_through:
+            if shard.replay_after >= shard.manifest.flushed_through:
                 return None
             same: Edit = lambda manifest: msgspec.structs.replace(manifest)  # noqa: E731
             return await self._commit(shard, guard, same, paths.owner_of_term(term), shard.manifest.flushed_through)
 
     def _begin(self, shard: Shard) -> _Work | None:
-        if not shard.has_unflushed or shard.dropped or not shard.committed:
+        if not shard.has_unflushed or shard.dropped or shard.quarantine or not shard.committed:
             return None
         shard.freeze()
         after = shard.manifest.flushed_through
@@ -206,7 +211,7 @@ class Flusher:
         count = sum(map(len, work.deletes))
         data = await run_weighed(self._storage.runtime.compute, HIT_US * count, _delete_file, work.deletes)
         ref = await write_file(self._storage.runtime, self._storage.objects, key, data)
-        return DeleteFile(work.after, work.through, count, ref)
+        return DeleteFile(work.after, work.through, count, ref, work.timestamp)
 
 
 def _delete_file(parts: Sequence[Deletes]) -> memoryview:
@@ -241,5 +246,5 @@ def replay_position(shards: list[Shard], applied: Position) -> Position:
     That is just before the first record that some shard's previous manifest does not cover, or `applied` if all shards
     are covered.
     """
-    needed = [shard.replay_after for shard in shards if shard.last_position > shard.replay_after and not shard.dropped]
+    needed = [shard.replay_after for shard in shards if shard.pins_log]
     return min(needed, default=applied)

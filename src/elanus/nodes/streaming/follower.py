@@ -61,7 +61,7 @@ class Following:
             for position, data in found:
                 record = decode_record(data)
                 await self._stage(record, data.nbytes)
-                self._channel.apply(record, position)
+                self._channel.apply(record, position, data.nbytes)
             self._tell()
 
     async def _stage(self, record: Record, size_bytes: int) -> None:

@@ -21,44 +21,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
 
 import msgspec
 import numpy as np
 
 from elanus.base.errors import (
-    PASSING,
-    Action,
-    CorruptedError,
-    ElanusError,
     FencedError,
-    OverloadedError,
     QuarantinedError,
     UnavailableError,
 )
-from elanus.base.limits import MIB
-from elanus.base.process.malloc_tuning import release_memory
-from elanus.base.runtime.error_isolation import contained
+from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.offload import LoopTime
 from elanus.base.telemetry.events import Events
-from elanus.meta.catalog import Stored, advance_replay, fetch, fetch_all, fetch_channel, owns, run
-from elanus.meta.integrity import WAY_OUT
-from elanus.meta.manifests import Manifests
+from elanus.meta.catalog import fetch, fetch_channel, owns, run
 from elanus.meta.records import (
-    COLLECTIONS,
-    LOADS,
-    SAVED_DEFINITION,
     Collection,
-    CollectionState,
-    LoadRecord,
     Pchannel,
-    SavedDefinition,
-    ShardPointer,
     collection_key,
     owner_key,
-    shard_key,
 )
-from elanus.meta.store import Compare, Transaction
+from elanus.meta.store import Transaction
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError, UnsupportedError
 from elanus.model.health import Condition, ConditionKind
@@ -77,76 +59,31 @@ from elanus.nodes.protocols.contracts import (
 )
 from elanus.nodes.protocols.prepared_search import Refusal, ShardRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, answers
-from elanus.nodes.streaming.backpressure import Room
+from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import DEFINITIONS_KEPT_MAX, Channel
 from elanus.nodes.streaming.delegator import Delegator, Evidence
-from elanus.nodes.streaming.flush import Flusher, Storage, replay_position
+from elanus.nodes.streaming.dropped_shards import DroppedShards
+from elanus.nodes.streaming.flush import Flusher, Storage
+from elanus.nodes.streaming.flush_policy import FlushPolicy
+from elanus.nodes.streaming.flush_scheduler import FlushScheduler
 from elanus.nodes.streaming.follower import Following
 from elanus.nodes.streaming.interim import InterimBuilds
+from elanus.nodes.streaming.limits import StreamingLimits
+from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
 from elanus.nodes.streaming.prepared_search import Searchers, shard_again
 from elanus.nodes.streaming.query_batching import Asking, Together
+from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
-from elanus.objects.store import ObjectNotFoundError
+from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import Execution
 from elanus.search.prepared import Ready
 from elanus.wal.log import Log, SharedLog
-from elanus.wal.records import decode_record
-
-FLUSH_RETRY_S: Final = 1.0
-RELEASE_BYTES_MIN: Final = 16 * MIB
-
-
-class StreamingLimits(msgspec.Struct, frozen=True):
-    """Settings of a streaming node.
-
-    `growing_bytes_max`: a growing segment is sealed at this size. Writes get a retriable error while a shard has
-    `growing_bytes_stop` of growing data, the disk has less than `free_bytes_min` free, or the process uses more than
-    `memory_share_max` of its memory; they are throttled from `memory_share_slow`. `growing_idle_s`: growing rows are
-    sealed after this long without writes. `retention_ms`: how long deleted rows stay visible to reads at older
-    timestamps. `interim_indexes`: whether large growing segments get them. `segment_ratio`: see
-    `search.vector_pruning`.
-    """
-
-    growing_bytes_max: int
-    growing_bytes_stop: int
-    growing_idle_s: float
-    free_bytes_min: int
-    retention_ms: int
-    deletes_max: int = 1_000_000
-    interim_indexes: bool = True
-    segment_ratio: float = 0.0
-    memory_share_slow: float = 1.0
-    memory_share_max: float = 1.0
-
-
-class _Owned:
-    """A channel on this node, with its delegator and ownership state."""
-
-    def __init__(self, channel: Channel, delegator: Delegator, evidence: Evidence) -> None:
-        self.channel = channel
-        self.delegator = delegator
-        self.evidence = evidence
-        self.owner: Stored[Pchannel] | None = None
-        self.own_through = 0
-        """This node was assigned every term from the channel's current one through this one."""
-        self.following: Following | None = None
-        self.releasing = asyncio.Lock()
-        """Held while advancing the replay position, which each of the channel's shards does after a flush."""
-
-    def continues(self, term: int) -> bool:
-        """Return whether no other node can have owned the channel between the in-memory state's term and `term`."""
-        return self.channel.term == 0 or term <= self.own_through + 1
-
-    @property
-    def guard(self) -> Compare:
-        """The compare that guards every commit of this owner."""
-        if self.owner is None:
-            raise UnavailableError(f"{self.channel.pchannel} is not open")
-        return owns(self.owner)
 
 
 class StreamingNode:
     """Implements `contracts.Streaming`."""
+
+    recovery_kind = ChannelRecovery
 
     def __init__(
         self,
@@ -163,11 +100,12 @@ class StreamingNode:
         self._execution = execution
         self._limits = limits
         self._events = events
-        self._channels: dict[str, _Owned] = {}
+        self._channels = OpenChannels()
         self._opening: dict[str, asyncio.Lock] = {}
-        self._flush_through: dict[str, Position] = {}
-        self._idling: set[str] = set()
-        self._room = Room(storage, limits.memory_share_slow, limits.memory_share_max, limits.free_bytes_min)
+        self.backpressure = Backpressure(storage, limits, self._channels)
+        self._recovery = self.recovery_kind(storage, log, events)
+        self._truncator = WalTruncator(storage, log, events)
+        self._dropped = DroppedShards(storage, self._channels, self._truncator)
         self._terms = HighestTerm()
         self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
@@ -176,6 +114,10 @@ class StreamingNode:
         self._coordinator = coordinator
         self._nodes = nodes
         self._flusher = Flusher(self._storage, coordinator, self._limits.retention_ms)
+        runtime, channels = self._storage.runtime, self._channels
+        self._scheduler = FlushScheduler(runtime, channels, self._flusher, self._truncator, self._events)
+        self._policy = FlushPolicy(runtime, self._limits, channels, self._scheduler, self._truncator)
+        runtime.memory.track(Consumer.GROWING, channels.growing_bytes, self._policy.reclaim)
 
     # --- ownership --------------------------------------------------------------------------------------------------
     async def assign(self, pchannel: str, term: int) -> None:
@@ -196,8 +138,9 @@ class StreamingNode:
             else:
                 await self._open(owned, term)
             self._channels[pchannel] = owned
+            self._policy.written(owned, list(owned.channel.shards.values()))
 
-    async def _promote(self, owned: _Owned, term: int) -> None:
+    async def _promote(self, owned: OpenChannel, term: int) -> None:
         """Promote a follower to owner. On failure, drop the channel's shards."""
         following, owned.following = owned.following, None
         assert following is not None
@@ -229,7 +172,7 @@ class StreamingNode:
         await self._forget(pchannel)
         owned = self._new_channel(pchannel)
         channel = owned.channel
-        await self._load_shards(channel)
+        await self._recovery.load_shards(channel)
         channel.applied = record.replay_from.record.position
         follower = self._log.follow(pchannel, channel.applied)
         owned.following = Following(self._storage.runtime, channel, follower, partial(self._lose, channel))
@@ -251,7 +194,7 @@ class StreamingNode:
         """Drop a fenced channel's stale shards, unless this node itself is opening the higher term."""
         self._let_go(channel, lambda owned: not owned.channel.is_owned and not self._opening[channel.pchannel].locked())
 
-    def _let_go(self, channel: Channel, is_stale: Callable[[_Owned], bool]) -> None:
+    def _let_go(self, channel: Channel, is_stale: Callable[[OpenChannel], bool]) -> None:
         """Drop a channel in the background, if `is_stale` still holds then.
 
         The last append of a channel that was dropped long ago may call this late; a newer channel of the same name is
@@ -265,13 +208,13 @@ class StreamingNode:
 
         self._storage.runtime.tasks.spawn(forget(), name=f"forget {channel.pchannel}")
 
-    def _new_channel(self, pchannel: str) -> _Owned:
+    def _new_channel(self, pchannel: str) -> OpenChannel:
         runtime = self._storage.runtime
         channel = Channel(runtime, pchannel, self._coordinator, self, log_is_shared=isinstance(self._log, SharedLog))
         evidence = Evidence(runtime.clock, lambda: self._current_term(channel))
         delegator = Delegator(runtime, channel, evidence, self._nodes, self._execution, self._interims)
         delegator.segment_ratio = self._limits.segment_ratio
-        return _Owned(channel, delegator, evidence)
+        return OpenChannel(channel, delegator, evidence)
 
     async def _current_term(self, channel: Channel) -> int:
         """Return the highest term in which a write can have been acknowledged.
@@ -307,7 +250,7 @@ class StreamingNode:
             raise UnavailableError(f"{channel.pchannel} is no longer followed here")
         return owned.following
 
-    async def _open(self, owned: _Owned, term: int, *, followed: bool = False) -> None:
+    async def _open(self, owned: OpenChannel, term: int, *, followed: bool = False) -> None:
         channel, meta = owned.channel, self._storage.meta
         record = await fetch_channel(meta, channel.pchannel)
         if record is None or record.owner.record.term != term:
@@ -323,71 +266,17 @@ class StreamingNode:
         if followed and replay_from > channel.applied:
             raise UnavailableError(f"{channel.pchannel}: this follower was overtaken")
         if owned.owner is None and not followed:
-            await self._load_shards(channel)
-        await self._replay(channel, max(replay_from, channel.applied))
+            await self._recovery.load_shards(channel)
+            await self._recovery.replay(channel, replay_from, lambda shard: self._flusher.flush(shard, guard, term))
+        else:
+            await self._recovery.catch_up(channel, max(replay_from, channel.applied))
         if followed:
-            await self._take_newest(channel)
+            await self._recovery.take_newest(channel)
         channel.stamps.raise_floor(record.replay_from.record.timestamp)
         for shard in channel.shards.values():
             channel.stamps.raise_floor(max(shard.last_timestamp, shard.manifest.timestamp_max))
         owned.owner = record.owner
         channel.own(term, writer)
-
-    async def _load_shards(self, channel: Channel) -> None:
-        """Load the channel's shards from their manifests.
-
-        Reads of loaded collections wait for the coordinator's target.
-        """
-        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
-        loads = {stored.record.collection_id for stored in await fetch_all(self._storage.meta, LoadRecord, LOADS)}
-        for stored in await fetch_all(self._storage.meta, Collection, COLLECTIONS):
-            collection = stored.record
-            if collection.state is not CollectionState.CREATED:
-                continue
-            for vchannel in collection.vchannels:
-                if pchannel_of(vchannel) != channel.pchannel:
-                    continue
-                shard = await self._read_shard(manifests, collection, vchannel)
-                shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
-                shard.expect(collection.collection_id in loads and not shard.quarantine)
-                channel.shards[vchannel] = shard
-
-    async def _read_shard(self, manifests: Manifests, collection: Collection, vchannel: str) -> Shard:
-        """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""
-        try:
-            head = await manifests.read(vchannel)
-        except (CorruptedError, ObjectNotFoundError) as error:
-            stored = await fetch(self._storage.meta, ShardPointer, shard_key(vchannel))
-            if stored is None:
-                raise ChannelNotAvailableError(vchannel) from error
-            pointer = stored.record
-            empty = Manifest(vchannel, collection.collection_id, pointer.version, "", 0, pointer.flushed_through)
-            shard = Shard(empty, collection.schema, committed=True, replay_after=_replay_after(pointer))
-            shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
-            self._events.error("shard.quarantined", shard=vchannel, reason=shard.quarantine)
-            return shard
-        if head is None:
-            raise ChannelNotAvailableError(vchannel)
-        return Shard(head.manifest, collection.schema, committed=True, replay_after=_replay_after(head.pointer.record))
-
-    async def _take_newest(self, channel: Channel) -> None:
-        """Install the manifests that the previous owner committed."""
-        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
-        for vchannel, shard in list(channel.shards.items()):
-            if shard.quarantine:
-                continue
-            try:
-                head = await manifests.read(vchannel)
-            except (CorruptedError, ObjectNotFoundError) as error:
-                shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
-                continue
-            if head is not None and (not shard.committed or head.manifest.version > shard.manifest.version):
-                shard.install(head.manifest)
-
-    async def _replay(self, channel: Channel, after: Position) -> None:
-        channel.applied = after
-        async for position, data in self._log.read(channel.pchannel, after):
-            channel.apply(decode_record(data), position)
 
     def new_shard(self, change: ShardChange, before: Position) -> Shard:
         """Create the shard for a creation record that directly follows `before`."""
@@ -406,6 +295,7 @@ class StreamingNode:
             if owned.following is not None:
                 await owned.following.stop()
             await owned.channel.close()
+            self._policy.forget(owned.channel.shards.values())
 
     async def close(self) -> None:
         """Finish the pending appends and close every WAL."""
@@ -427,28 +317,23 @@ class StreamingNode:
         """The sorted channels for which this node accepts writes."""
         return sorted(pchannel for pchannel in self._channels if self.is_open(pchannel))
 
-    def _owned(self, vchannel: str) -> _Owned:
-        owned = self._channels.get(pchannel_of(vchannel))
-        if owned is None:
-            raise ChannelNotAvailableError(vchannel)
-        return owned
-
     # --- writes and reads -------------------------------------------------------------------------------------------
     async def apply_change(self, change: ShardChange, coordinator_term: int) -> Position:
         self._terms.accept(coordinator_term)
-        reply = await self._owned(change.vchannel).channel.change(change)
+        reply = await self._channels.of_shard(change.vchannel).channel.change(change)
         return reply.position
 
     async def log_definition(self, definition: Definition, coordinator_term: int) -> None:
         self._terms.accept(coordinator_term)
-        owned = self._owned(definition.vchannel)
+        owned = self._channels.of_shard(definition.vchannel)
         await owned.channel.change(definition)
-        if owned.channel.kept_definitions == DEFINITIONS_KEPT_MAX and not owned.releasing.locked():
-            self._storage.runtime.tasks.spawn(self._try_release(owned), name=f"release {owned.channel.pchannel}")
+        if owned.channel.kept_definitions == DEFINITIONS_KEPT_MAX:
+            self._truncator.start(owned)
 
     async def write(self, write: ShardWrite) -> WriteReply:
+        await self.backpressure.wait_for_memory()
         await self._know_schema(write.vchannel, write.schema_version)
-        return await self._owned(write.vchannel).channel.write(write)
+        return await self._channels.of_shard(write.vchannel).channel.write(write)
 
     async def _know_schema(self, vchannel: str, version: int) -> None:
         """Fetch a newer schema from the catalog if the WAL has not delivered it.
@@ -456,7 +341,7 @@ class StreamingNode:
         A follower may be lagging. An owner that took over during a DDL operation skips its record, which is already
         flushed, and the catalog gets the schema only later.
         """
-        shard = self._owned(vchannel).channel.shard(vchannel)
+        shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
         if version > shard.schema.version:
             stored = await fetch(self._storage.meta, Collection, collection_key(shard.manifest.collection_id))
             if stored is not None:
@@ -464,7 +349,7 @@ class StreamingNode:
 
     async def search(self, read: ShardRead) -> Hits:
         await self._know_schema(read.vchannel, read.schema_version)
-        return await self._owned(read.vchannel).delegator.search(read)
+        return await self._channels.of_shard(read.vchannel).delegator.search(read)
 
     def repeat(self, read: ShardRead) -> ShardRepeat | None:
         """Prepare a search of a shard (`protocols.prepared_search`)."""
@@ -487,7 +372,7 @@ class StreamingNode:
 
     async def query(self, read: ShardRead) -> Found:
         await self._know_schema(read.vchannel, read.schema_version)
-        return await self._owned(read.vchannel).delegator.query(read)
+        return await self._channels.of_shard(read.vchannel).delegator.query(read)
 
     async def read_shards(self, reads: ShardReads) -> tuple[ReadAnswer, ...]:
         asking = Together(self._storage.runtime.clock)
@@ -495,19 +380,19 @@ class StreamingNode:
 
     async def _read(self, read: ShardRead, asking: Asking) -> Hits | Found:
         await self._know_schema(read.vchannel, read.schema_version)
-        delegator = self._owned(read.vchannel).delegator
+        delegator = self._channels.of_shard(read.vchannel).delegator
         if read.vector is None:
             return await delegator.query(read, asking)
         return await delegator.search(read, asking)
 
     async def set_target(self, target: ShardTarget) -> None:
         self._terms.accept(target.coordinator_term)
-        owned = self._owned(target.manifest.vchannel)
+        owned = self._channels.of_shard(target.manifest.vchannel)
         if owned.following is not None:
             # The view can be served only once this follower has applied everything that the manifest covers.
             await owned.following.reach(target.manifest.flushed_through)
         try:
-            shard = self._owned(target.manifest.vchannel).channel.shard(target.manifest.vchannel)
+            shard = self._channels.of_shard(target.manifest.vchannel).channel.shard(target.manifest.vchannel)
         except QuarantinedError:
             return  # The collection's other shards are placed all the same.
         shard.unloaded_reason = target.quarantine
@@ -515,14 +400,11 @@ class StreamingNode:
             shard.install(target.manifest)
         shard.expect(target.loaded)
         if not target.loaded or target.ready:
-            before = shard.growing_bytes
             shard.serve(target)
-            if before - shard.growing_bytes > RELEASE_BYTES_MIN:
-                await self._storage.runtime.compute.run_io(release_memory)
 
     async def status(self, vchannel: str) -> ShardStatus:
-        status = self._owned(vchannel).channel.shard(vchannel).status()
-        return msgspec.structs.replace(status, is_sealing=vchannel in self._flush_through)
+        status = self._channels.of_shard(vchannel).channel.shard(vchannel).status()
+        return msgspec.structs.replace(status, is_sealing=self._scheduler.is_flushing(vchannel))
 
     async def pass_timestamp(self, pchannel: str, timestamp: int) -> int:
         owned = self._channels.get(pchannel)
@@ -533,7 +415,7 @@ class StreamingNode:
         return await owned.channel.pass_timestamp(timestamp)
 
     async def shortage(self) -> str:
-        found = self._room.shortage()
+        found = self.backpressure.shortage()
         return "" if found is None else found.message
 
     async def conditions(self) -> tuple[Condition, ...]:
@@ -551,116 +433,19 @@ class StreamingNode:
 
     # --- sealing ----------------------------------------------------------------------------------------------------
     async def flush(self, vchannel: str) -> FlushReply:
-        if self._owned(vchannel).following is not None:
+        if self._channels.of_shard(vchannel).following is not None:
             raise ChannelNotAvailableError(vchannel)
-        shard = self._owned(vchannel).channel.shard(vchannel)
-        self._start_flush(shard)
+        shard = self._channels.of_shard(vchannel).channel.shard(vchannel)
+        self._scheduler.flush(shard)
         return FlushReply(shard.last_timestamp, shard.last_position, is_sealing=shard.has_unflushed)
 
-    def check_room(self, shard: Shard) -> None:
-        """Reject a write, before it is timestamped, if memory or disk space is short."""
-        if shard.growing_bytes > self._limits.growing_bytes_stop:
-            raise OverloadedError(f"{shard.vchannel} holds too much growing data; it is being sealed")
-        if shortage := self._room.shortage():
-            raise shortage
-
-    def pause_s(self, size_bytes: int) -> float:
-        """Return the backpressure delay for writes of this size."""
-        return self._room.pause_s(size_bytes)
-
     def batch_applied(self, shards: list[Shard]) -> None:
-        """Seal full growing segments, and start an idle timer for the others."""
-        for shard in shards:
-            if self._is_full(shard) or shard.deletes.count >= self._limits.deletes_max:
-                self._start_flush(shard)
-            elif shard.vchannel not in self._idling and shard.has_unflushed:
-                self._idling.add(shard.vchannel)
-                self._storage.runtime.tasks.spawn(self._flush_when_idle(shard), name=f"idle {shard.vchannel}")
+        """Start the flushes that are due after these shards of one channel were written."""
+        if shards and (owned := self._channels.get(pchannel_of(shards[0].vchannel))) is not None:
+            self._policy.written(owned, shards)
 
-    async def _flush_when_idle(self, shard: Shard) -> None:
-        seen = None
-        while shard.has_unflushed and not shard.dropped and seen != shard.last_position:
-            seen = shard.last_position
-            await self._storage.runtime.clock.sleep(self._limits.growing_idle_s)
-        self._idling.discard(shard.vchannel)
-        if shard.has_unflushed and not shard.dropped:
-            self._start_flush(shard)
-
-    def _start_flush(self, shard: Shard) -> None:
-        """Have the shard's single flush task seal everything applied so far."""
-        running = shard.vchannel in self._flush_through
-        self._flush_through[shard.vchannel] = shard.last_position
-        if not running:
-            self._storage.runtime.tasks.spawn(self._flush_all(shard.vchannel), name=f"flush {shard.vchannel}")
-
-    async def _flush_all(self, vchannel: str) -> None:
-        """Flush until the requested position is sealed, then truncate the WAL below it."""
-        try:
-            while not await self._flush_once(vchannel):
-                await self._storage.runtime.clock.sleep(FLUSH_RETRY_S)
-        finally:
-            del self._flush_through[vchannel]
-
-    async def _flush_once(self, vchannel: str) -> bool:
-        """Try once to flush, commit and truncate. Return False if it should be retried later."""
-        try:
-            owned = self._owned(vchannel)
-            shard = owned.channel.shard(vchannel)
-            if not shard.committed:
-                return False
-            term = owned.channel.term
-            with contained(self._storage.runtime.tasks, f"flush of {vchannel}"):
-                while shard.manifest.flushed_through < self._flush_through[vchannel] and not shard.dropped:
-                    shard.check_quarantine()
-                    await self._flusher.flush(shard, owned.guard, owned.channel.term)
-                await self._flusher.settle(shard, owned.guard, owned.channel.term)
-                await self._release_log(owned)
-        except FencedError as error:
-            self._events.warning("flush.failed", shard=vchannel, error=error.message)
-            # If this node reopens or has reopened the channel, the rest is flushed under the newer term.
-            return owned.channel.is_owned and owned.channel.term == term
-        except (CorruptedError, ObjectNotFoundError) as error:
-            self._events.error("flush.failed", shard=vchannel, error=error.message)
-            return not await self._is_mended(owned.channel, shard, error)
-        except ElanusError as error:
-            self._events.warning("flush.failed", shard=vchannel, error=error.message)
-            return error.action not in (Action.RETRY, Action.UNKNOWN)
-        return shard.dropped or shard.manifest.flushed_through >= self._flush_through[vchannel]
-
-    async def _is_mended(self, channel: Channel, shard: Shard, error: ElanusError) -> bool:
-        """Report the damage that a flush met. Return whether the flush may succeed if it is repeated."""
-        try:
-            await channel.report_damage(shard, error)
-        except ElanusError as outcome:
-            return outcome.action in PASSING
-        return False
-
-    def _is_full(self, shard: Shard) -> bool:
-        return shard.active.size_bytes >= self._limits.growing_bytes_max
-
-    async def _try_release(self, owned: _Owned) -> None:
-        """Truncate the WAL without a flush, since DDL records alone can fill an otherwise idle channel."""
-        try:
-            with contained(self._storage.runtime.tasks, f"truncation of {owned.channel.pchannel}"):
-                await self._release_log(owned)
-        except ElanusError as error:
-            self._events.info("log.not_released", pchannel=owned.channel.pchannel, error=error.message)
-
-    async def _release_log(self, owned: _Owned) -> None:
-        """Advance the replay position past what committed manifests cover, then truncate the WAL below it."""
-        channel, meta = owned.channel, self._storage.meta
-        async with owned.releasing:
-            position = replay_position(list(channel.shards.values()), channel.applied)
-            if channel.kept_definitions:
-                saved = await fetch(meta, SavedDefinition, SAVED_DEFINITION)
-                position = min(position, channel.definitions_after(0 if saved is None else saved.record.number))
-            record = await fetch_channel(meta, channel.pchannel)
-            if record is None or owned.owner is None or position <= record.replay_from.record.position:
-                return
-            await run(meta, advance_replay(record, position, channel.stamps.last), (owned.guard,))
-            await self._log.truncate(channel.pchannel, position)
-
-
-def _replay_after(pointer: ShardPointer) -> Position:
-    """Return the position above which the WAL is kept for a shard: that of its previous manifest."""
-    return pointer.flushed_through if pointer.previous is None else pointer.previous_flushed_through
+    def shard_dropped(self, channel: Channel, shard: Shard) -> None:
+        """Release what the node still holds for a shard that has applied its drop."""
+        self._policy.forget([shard])
+        self._flusher.forget(shard.vchannel)
+        self._dropped.add(channel, shard)

@@ -50,7 +50,7 @@ class ReadWorkerStreamingNode(StreamingNode):
     async def set_target(self, target: ShardTarget) -> None:
         """Set a shard's target. For an unloaded shard, free the growing rows that its manifest has sealed."""
         if not target.loaded:
-            owned, manifest = self._owned(target.manifest.vchannel), target.manifest
+            owned, manifest = self._channels.of_shard(target.manifest.vchannel), target.manifest
             if owned.following is not None:
                 await owned.following.reach(manifest.flushed_through)
             shard = owned.channel.shard(manifest.vchannel)

@@ -32,6 +32,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import ChangeKind, ChangeRecord, ShardChange, WriteRecord
 from elanus.nodes.protocols.contracts import ShardStatus, ShardTarget
+from elanus.nodes.streaming.usage import GrowingUsage
 from elanus.search.pruning import SegmentRanges
 from elanus.search.vector_pruning import SegmentRegions
 from elanus.segment.deletes import DeleteLog, Deletes
@@ -128,6 +129,11 @@ class Shard:
         self.deletes = DeleteLog()
         self.active = GrowingSegment(0, schema)
         self.sealing: list[GrowingSegment] = []
+        self.usage = GrowingUsage()
+        self.channel_usage = GrowingUsage()
+        """The channel's total, which the shard keeps up to date."""
+        self._orphaned_rows = 0
+        """Rows of the active segment whose partition was dropped."""
         self.view: View | None = None
         self.awaited = False
         self.quarantine = ""
@@ -155,6 +161,7 @@ class Shard:
             if rows.row_count:
                 self.active.append(rows, partition_ids, record.timestamp, position)
         self._moved_to(position, record.timestamp)
+        self._account()
 
     def apply_change(self, record: ChangeRecord, position: Position) -> None:
         """Apply a DDL change unless it was applied before."""
@@ -179,14 +186,33 @@ class Shard:
                     self._alter_schema(change.schema)
                 case _:
                     raise InvariantError(f"{self.vchannel}: {change.kind} without a schema")
+            if self.dropped_partitions:
+                self._orphaned_rows = sum(
+                    n for one, n in self.active.row_counts().items() if one in self.dropped_partitions
+                )
         self._moved_to(position, record.timestamp)
 
     def enter_quarantine(self, reason: str) -> None:
         """Stop serving the shard for as long as this node holds it, and fail the reads that wait for a view."""
         self.quarantine = reason
+        self.discard()
+        self.expect(False)
+
+    def drop(self) -> None:
+        """Free the shard's data for good, and fail the reads that wait for a view."""
+        self.dropped = True
+        self.discard()
+        self.awaited = True
+        self.give_up()
+
+    def discard(self) -> None:
+        """Free the view and the growing data. Reads in flight keep their view, and the deletes that it needs."""
         self._retire()
         self.view = None
-        self.expect(False)
+        self.sealing, self.active = [], GrowingSegment(self.active.segment_id + 1, self.schema)
+        if not self._old_views:
+            self.deletes = DeleteLog()
+        self._account()
 
     def skip(self, record: WriteRecord | ChangeRecord, position: Position) -> None:
         """Pass over a record of a quarantined shard. Only a drop takes effect; a later replay applies the others."""
@@ -262,6 +288,7 @@ class Shard:
 
     def _apply_deletes(self, keys: Column, record: WriteRecord, position: Position) -> None:
         count = len(keys)
+        keys = keys.take(np.arange(count))  # a copy, which does not pin the request or the WAL file
         deletes = Deletes(
             keys, np.full(count, record.timestamp, np.uint64), np.full(count, record.delete_partition_id, np.int64)
         )
@@ -284,6 +311,8 @@ class Shard:
             return
         self.sealing.append(self.active)
         self.active = GrowingSegment(self.active.segment_id + 1, self.schema)
+        self._orphaned_rows = 0
+        self._account()
         self._show_growing()
 
     def _show_growing(self) -> None:
@@ -295,6 +324,24 @@ class Shard:
 
     def _growing_above(self, position: Position) -> tuple[GrowingSegment, ...]:
         return (*(segment for segment in self.sealing if segment.last_position > position), self.active)
+
+    def _account(self) -> None:
+        """Update the shard's and the channel's memory counters."""
+        frozen = sum(segment.memory_bytes for segment in self.sealing)
+        total = frozen + self.active.memory_bytes + self.deletes.memory_bytes
+        self.channel_usage.total_bytes += total - self.usage.total_bytes
+        self.channel_usage.frozen_bytes += frozen - self.usage.frozen_bytes
+        self.usage.total_bytes, self.usage.frozen_bytes = total, frozen
+
+    @property
+    def hidden_rows(self) -> int:
+        """About how many rows of the active segment are replaced, deleted or in a dropped partition."""
+        return self.active.deleted_count + self._orphaned_rows
+
+    @property
+    def pins_log(self) -> bool:
+        """Whether the WAL holds records of this shard that must not be truncated yet."""
+        return self.last_position > self.replay_after and not self.dropped
 
     @property
     def growing_bytes(self) -> int:
@@ -326,7 +373,8 @@ class Shard:
         """Record a committed manifest. The growing data that it covers stays until a view of it is served."""
         check(manifest.version >= self.manifest.version, f"{self.vchannel}: manifest goes back")
         self._cut(manifest)
-        self.replay_after = self.manifest.flushed_through if self.committed else manifest.flushed_through
+        previous = self.manifest if self.committed else manifest
+        self.replay_after = max(self.replay_after, previous.flushed_through)
         self.committed = True
         self.manifest = manifest
         if self.view is None:
@@ -347,6 +395,7 @@ class Shard:
         head.last_position = manifest.flushed_through
         self.sealing.append(head)
         self.active = active.part(active.segment_id + 1, start, count)
+        self._account()
         self._show_growing()
 
     def serve(self, target: ShardTarget) -> None:
@@ -373,6 +422,7 @@ class Shard:
         self._dropped_through = max(self._dropped_through, position)
         self.sealing = [segment for segment in self.sealing if segment.last_position > position]
         self.deletes.drop_through(position)
+        self._account()
 
     def _swap(self, view: View) -> None:
         self._retire()

@@ -1,0 +1,61 @@
+"""A channel that a streaming node owns or follows, with the objects that serve it."""
+
+from __future__ import annotations
+
+import asyncio
+
+from elanus.base.errors import UnavailableError
+from elanus.meta.catalog import Stored, owns
+from elanus.meta.records import Pchannel
+from elanus.meta.store import Compare
+from elanus.model.channel import pchannel_of
+from elanus.model.errors import ChannelNotAvailableError
+from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.delegator import Delegator, Evidence
+from elanus.nodes.streaming.follower import Following
+
+
+class OpenChannel:
+    """One pchannel on this node."""
+
+    def __init__(self, channel: Channel, delegator: Delegator, evidence: Evidence) -> None:
+        self.channel = channel
+        self.delegator = delegator
+        self.evidence = evidence
+        self.owner: Stored[Pchannel] | None = None
+        self.own_through = 0
+        """This node was assigned every term from the channel's to this one."""
+        self.following: Following | None = None
+        self.truncating = asyncio.Lock()
+        """Serializes WAL truncation, which every shard of the channel requests after its flush."""
+
+    def continues(self, term: int) -> bool:
+        """Return whether no other node can have owned the channel between the term in memory and `term`."""
+        return self.channel.term == 0 or term <= self.own_through + 1
+
+    @property
+    def guard(self) -> Compare:
+        """The precondition of every commit by this owner. Raises UnavailableError if the channel was never owned."""
+        if self.owner is None:
+            raise UnavailableError(f"{self.channel.pchannel} is not open")
+        return owns(self.owner)
+
+
+class OpenChannels(dict[str, OpenChannel]):
+    """The channels of one node, by pchannel."""
+
+    def of_shard(self, vchannel: str) -> OpenChannel:
+        """Return the channel that carries a shard. Raises ChannelNotAvailableError if it is not on this node."""
+        found = self.get(pchannel_of(vchannel))
+        if found is None:
+            raise ChannelNotAvailableError(vchannel)
+        return found
+
+    def growing_bytes(self) -> int:
+        """Return the memory of all growing data, followed channels included."""
+        return sum(one.channel.usage.total_bytes for one in self.values())
+
+    def owned_bytes(self) -> tuple[int, int]:
+        """Return the memory of the growing data that this node flushes: the active part and the frozen part."""
+        owned = [one.channel.usage for one in self.values() if one.following is None]
+        return sum(usage.active_bytes for usage in owned), sum(usage.frozen_bytes for usage in owned)

@@ -1,0 +1,162 @@
+"""Rebuilds the shards of a channel from their manifests and the WAL.
+
+Replay flushes as it goes when growing rows exceed their share of the memory budget, so a store opens with less memory
+than it was written with. Such a flush is an ordinary one: if the process dies again, the next replay skips what it
+committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from elanus.base.errors import CorruptedError, ElanusError, FencedError
+from elanus.base.process.memory_budget import Consumer
+from elanus.base.runtime.error_isolation import contained
+from elanus.base.telemetry.events import Events
+from elanus.meta.catalog import fetch, fetch_all
+from elanus.meta.integrity import WAY_OUT
+from elanus.meta.manifests import Manifests
+from elanus.meta.records import COLLECTIONS, LOADS, Collection, CollectionState, LoadRecord, ShardPointer, shard_key
+from elanus.model.channel import Position, pchannel_of
+from elanus.model.errors import ChannelNotAvailableError
+from elanus.model.segment import Manifest
+from elanus.model.wal_records import ChangeKind, ChangeRecord
+from elanus.nodes.streaming.channel import Channel
+from elanus.nodes.streaming.flush import Storage
+from elanus.nodes.streaming.flush_policy import largest_shards
+from elanus.nodes.streaming.limits import GROWING_SHARE_FLUSH
+from elanus.nodes.streaming.shard import Shard
+from elanus.objects.store import ObjectNotFoundError
+from elanus.wal.log import Log
+from elanus.wal.records import decode_record
+
+Flush = Callable[[Shard], Awaitable[object]]
+
+
+class ChannelRecovery:
+    """Recovers the channels of one node."""
+
+    def __init__(self, storage: Storage, log: Log, events: Events) -> None:
+        self._storage = storage
+        self._log = log
+        self._events = events
+        self._budget = storage.runtime.memory
+        self._replaying: list[Channel] = []
+        """Channels that are not open yet, so that their rows are counted nowhere else."""
+        self._budget.track(Consumer.REPLAY, lambda: sum(channel.usage.total_bytes for channel in self._replaying))
+
+    # --- manifests --------------------------------------------------------------------------------------------------
+    async def load_shards(self, channel: Channel) -> None:
+        """Load the channel's shards from their manifests.
+
+        Reads of loaded collections wait for the coordinator's target.
+        """
+        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
+        loads = {stored.record.collection_id for stored in await fetch_all(self._storage.meta, LoadRecord, LOADS)}
+        for stored in await fetch_all(self._storage.meta, Collection, COLLECTIONS):
+            collection = stored.record
+            if collection.state is not CollectionState.CREATED:
+                continue
+            for vchannel in collection.vchannels:
+                if pchannel_of(vchannel) != channel.pchannel:
+                    continue
+                shard = await self._read_shard(manifests, collection, vchannel)
+                shard.partition_ids.update(partition.partition_id for partition in collection.partitions)
+                shard.expect(collection.collection_id in loads and not shard.quarantine)
+                channel.add(shard)
+
+    async def _read_shard(self, manifests: Manifests, collection: Collection, vchannel: str) -> Shard:
+        """Return the shard as its manifest has it; empty and quarantined if the manifest is damaged."""
+        try:
+            head = await manifests.read(vchannel)
+        except (CorruptedError, ObjectNotFoundError) as error:
+            stored = await fetch(self._storage.meta, ShardPointer, shard_key(vchannel))
+            if stored is None:
+                raise ChannelNotAvailableError(vchannel) from error
+            pointer = stored.record
+            empty = Manifest(vchannel, collection.collection_id, pointer.version, "", 0, pointer.flushed_through)
+            shard = Shard(empty, collection.schema, committed=True, replay_after=_replay_after(pointer))
+            shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
+            self._events.error("shard.quarantined", shard=vchannel, reason=shard.quarantine)
+            return shard
+        if head is None:
+            raise ChannelNotAvailableError(vchannel)
+        return Shard(head.manifest, collection.schema, committed=True, replay_after=_replay_after(head.pointer.record))
+
+    async def take_newest(self, channel: Channel) -> None:
+        """Install the manifests that the previous owner committed."""
+        manifests = Manifests(self._storage.runtime, self._storage.meta, self._storage.objects)
+        for vchannel, shard in list(channel.shards.items()):
+            if shard.quarantine:
+                continue
+            try:
+                head = await manifests.read(vchannel)
+            except (CorruptedError, ObjectNotFoundError) as error:
+                shard.enter_quarantine(f"{error.message}; stop the server, then {WAY_OUT}")
+                continue
+            if head is not None and (not shard.committed or head.manifest.version > shard.manifest.version):
+                shard.install(head.manifest)
+
+    # --- replay -----------------------------------------------------------------------------------------------------
+    async def catch_up(self, channel: Channel, after: Position) -> None:
+        """Apply the WAL above `after` to shards that are already in memory and may be serving reads."""
+        channel.applied = after
+        async for position, data in self._log.read(channel.pchannel, after):
+            channel.apply(decode_record(data), position, data.nbytes)
+
+    async def replay(self, channel: Channel, after: Position, flush: Flush) -> None:
+        """Apply the WAL above `after` to freshly loaded shards, within the memory budget.
+
+        Raises FencedError if a flush finds that the channel has a new owner.
+        """
+        channel.applied = after
+        unreleased_bytes = 0
+        dropped: set[str] | None = None
+        self._replaying.append(channel)
+        try:
+            async for position, data in self._log.read(channel.pchannel, after):
+                channel.apply(decode_record(data), position, data.nbytes)
+                if self._is_over_budget(channel.usage.total_bytes - unreleased_bytes):
+                    for shard in largest_shards(channel.shards.values(), channel.usage.total_bytes // 2):
+                        if shard.committed:
+                            await self._try_flush(shard, flush)
+                            continue
+                        # The catalog does not know the shard, so it cannot be flushed. Usually it was dropped later.
+                        dropped = await self._dropped_later(channel) if dropped is None else dropped
+                        if shard.vchannel in dropped:
+                            channel.drop(shard)
+                    unreleased_bytes = channel.usage.frozen_bytes
+        finally:
+            self._replaying.remove(channel)
+
+    def _is_over_budget(self, own_bytes: int) -> bool:
+        """Return whether growing rows exceed their share, and a channel with `own_bytes` holds enough to matter."""
+        budget = self._budget
+        allowed = GROWING_SHARE_FLUSH * budget.limit_bytes
+        if not allowed or own_bytes < allowed / (2 * len(self._replaying)):
+            return False
+        return budget.held_bytes(Consumer.REPLAY) + budget.held_bytes(Consumer.GROWING) > allowed
+
+    async def _try_flush(self, shard: Shard, flush: Flush) -> None:
+        """Flush the shard, or leave its rows in memory: a store on a full disk must still open."""
+        try:
+            with contained(self._storage.runtime.tasks, f"flush of {shard.vchannel}"):
+                await flush(shard)
+        except FencedError:
+            raise
+        except ElanusError as error:
+            self._events.warning("flush.failed", shard=shard.vchannel, error=error.message)
+
+    async def _dropped_later(self, channel: Channel) -> set[str]:
+        """Return the shards that the rest of the WAL drops."""
+        records = (decode_record(data) async for _, data in self._log.read(channel.pchannel, channel.applied))
+        return {
+            record.vchannel
+            async for record in records
+            if isinstance(record, ChangeRecord) and record.change.kind == ChangeKind.DROP
+        }
+
+
+def _replay_after(pointer: ShardPointer) -> Position:
+    """Return the position above which the WAL is kept for a shard: that of its previous manifest."""
+    return pointer.flushed_through if pointer.previous is None else pointer.previous_flushed_through

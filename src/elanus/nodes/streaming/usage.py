@@ -1,0 +1,63 @@
+"""Counters of what a channel holds, in memory and in the WAL. Reading them never scans the shards."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass
+from typing import Final
+
+from elanus.base.limits import KIB
+from elanus.model.channel import Position
+
+MARK_BYTES: Final = 16 * KIB
+"""The resolution of `LogMeter`."""
+
+
+@dataclass(slots=True)
+class GrowingUsage:
+    """The memory of growing rows and buffered deletes."""
+
+    total_bytes: int = 0
+    frozen_bytes: int = 0
+    """The part that is being flushed, or is flushed and waits for its sealed segments to be loaded."""
+
+    @property
+    def active_bytes(self) -> int:
+        """The part that only another flush releases."""
+        return self.total_bytes - self.frozen_bytes
+
+
+class LogMeter:
+    """Measures how many bytes of a channel's WAL follow a position."""
+
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        """Of all records since the channel was opened, replayed ones included."""
+        self.checked_bytes = 0
+        """`total_bytes` when the flush policy last looked for the shards that pin the WAL."""
+        self._truncated_bytes = 0
+        self._positions: list[Position] = []
+        self._totals: list[int] = []
+
+    def add(self, position: Position, size_bytes: int) -> None:
+        """Count the next record."""
+        self.total_bytes += size_bytes
+        if self.total_bytes >= MARK_BYTES + (self._totals[-1] if self._totals else self._truncated_bytes):
+            self._positions.append(position)
+            self._totals.append(self.total_bytes)
+
+    @property
+    def retained_bytes(self) -> int:
+        """The size of the records that a restart would read."""
+        return self.total_bytes - self._truncated_bytes
+
+    def bytes_after(self, position: Position) -> int:
+        """Return the size of the retained records above `position`."""
+        count = bisect_right(self._positions, position)
+        return self.total_bytes - self._totals[count - 1] if count else self.retained_bytes
+
+    def truncate(self, position: Position) -> None:
+        """Forget the records through `position`."""
+        self._truncated_bytes = self.total_bytes - self.bytes_after(position)
+        count = bisect_right(self._positions, position)
+        del self._positions[:count], self._totals[:count]

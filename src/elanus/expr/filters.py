@@ -242,20 +242,18 @@ def _values_of(tree: Tree | None, field_id: int) -> Values | None:
     return None
 
 
-def lower_bound(filter: Filter, field_id: int) -> tuple[int | str, bool] | None:
-    """Return the value of an integer or VARCHAR field below which `filter` is never TRUE, and whether it is inclusive.
-
-    Returns None if the filter implies no such bound."""
+def lowest_key(filter: Filter) -> tuple[int | str, bool] | None:
+    """Return the primary key below which `filter` is never TRUE, and whether it is inclusive; None if there is none."""
     children = filter.root.children if isinstance(filter.root, And) else (filter.root,)
-    bounds = [bound for child in children if (bound := _lower_bound_of(child, field_id)) is not None]
+    bounds = [bound for child in children if (bound := _lowest_key_of(child)) is not None]
     return max(bounds, key=lambda bound: bound[0], default=None)
 
 
-def _lower_bound_of(tree: Tree | None, field_id: int) -> tuple[int | str, bool] | None:
+def _lowest_key_of(tree: Tree | None) -> tuple[int | str, bool] | None:
     match tree:
-        case Compare(operand, ">" | ">=" as operator, int() | str() as value) if _is_field(operand, field_id):
+        case Compare(operand, ">" | ">=" as operator, int() | str() as value) if operand.is_primary:
             return value, operator == ">="
-        case Between(operand, int() | str() as value, is_inclusive) if _is_field(operand, field_id):
+        case Between(operand, int() | str() as value, is_inclusive) if operand.is_primary:
             return value, is_inclusive
     return None
 

@@ -22,7 +22,6 @@ that every process of the machine heeds makes one step of the two.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -84,7 +83,8 @@ class PosixObjectStore:
         self._pruned_below = f"{self._root}/{COLLECTIONS_PREFIX}"
         self._folders: set[str] = set()
         """Directories whose paths are known to be durable."""
-        self._folders_lock = threading.Lock()
+        self._removing: list[str] = []
+        """Directories that a thread may have removed without yet taking them out of `_folders`."""
         self._is_sole_writer = False
         self._failure: str | None = None
         self._on_failure = on_failure
@@ -213,18 +213,16 @@ class PosixObjectStore:
         """Sync the parents of a directory, once per process: it may have been created just before a crash.
 
         A directory that another process may remove and recreate is never assumed to be durable."""
-        with self._folders_lock:
-            if folder in self._folders:
-                return
+        if folder not in self._removing and folder in self._folders:
+            return
         parent = folder
         while len(parent) > len(self._root):
             parent = parent.rpartition("/")[0]
             self._files.sync_directory(parent)
-        with self._folders_lock:
-            if len(self._folders) >= KNOWN_FOLDERS_MAX:
-                self._folders.clear()
-            if self._is_sole_writer or not folder.startswith(self._pruned_below):
-                self._folders.add(folder)
+        if len(self._folders) >= KNOWN_FOLDERS_MAX:
+            self._folders.clear()
+        if self._is_sole_writer or not folder.startswith(self._pruned_below):
+            self._folders.add(folder)
 
     def _delete(self, path: str) -> None:
         self._files.remove(path)
@@ -233,10 +231,13 @@ class PosixObjectStore:
     def _prune(self, folder: str) -> None:
         """Remove a directory under `collection/` if it is empty, and then each parent that becomes empty."""
         while folder.startswith(self._pruned_below):
-            with self._folders_lock:
+            self._removing.append(folder)
+            try:
                 if not self._files.remove_directory(folder):
                     return
                 self._folders.discard(folder)
+            finally:
+                self._removing.remove(folder)
             folder = folder.rpartition("/")[0]
 
     def _read(self, key: str, offset: int, length: int | None) -> bytes:

@@ -297,9 +297,8 @@ class Execution:
         if read.terms is not None:
             return await self._count_terms(readers, read.terms, schema, visibility)
         filter_ = await parse_weighed(self._compute, read.filter, schema, read.templates, read.timezone, read.casts)
-        key_id = schema.primary.field_id
-        keys = named_values(filter_, key_id)
-        scans = keys is None and scans_in_key_order(read, filter_, key_id)
+        keys = named_values(filter_, schema.primary.field_id)
+        scans = keys is None and scans_in_key_order(read, filter_)
         if keys is None and not scans:
             await self._make_masks(readers, filter_)
         if read.count_only and keys is None and filter_.elements is None:
@@ -310,7 +309,7 @@ class Execution:
         async def rows_of(reader: SegmentReader) -> Rows:
             compute, masking = self._compute, self._masking
             if scans:
-                first = await first_matching_rows(compute, reader, filter_, key_id, read.limit, visibility, masking)
+                first = await first_matching_rows(compute, reader, filter_, read.limit, visibility, masking)
                 if first is not None:
                     return first
                 await self._make_masks((reader,), filter_)

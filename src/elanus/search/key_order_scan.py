@@ -14,7 +14,7 @@ import numpy as np
 
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import HIT_US, run_weighed
-from elanus.expr import Filter, effort, lower_bound
+from elanus.expr import Filter, effort, lowest_key
 from elanus.expr.binding.bound_tree import cost
 from elanus.model.columns import Rows
 from elanus.model.reads import ShardRead
@@ -28,17 +28,16 @@ GATHER_COST: Final = 4
 """How much more a row costs in a window, where it is gathered, than in a whole column."""
 
 
-def scans_in_key_order(read: ShardRead, filter_: Filter, key_id: int) -> bool:
+def scans_in_key_order(read: ShardRead, filter_: Filter) -> bool:
     """Return whether the read wants the first rows by key, from a cursor or without any filter."""
     wants_first = read.limit > 0 and not read.count_only and not read.order and read.aggregation is None
-    return wants_first and filter_.sample is None and (filter_.root is None or lower_bound(filter_, key_id) is not None)
+    return wants_first and filter_.sample is None and (filter_.root is None or lowest_key(filter_) is not None)
 
 
 async def first_matching_rows(
     compute: Compute,
     reader: SegmentReader,
     filter_: Filter,
-    key_id: int,
     limit: int,
     visibility: Visibility,
     masking: Masking,
@@ -48,7 +47,7 @@ async def first_matching_rows(
     Returns None if masking the whole segment is cheaper."""
     row_cost = 1 if filter_.root is None else cost(filter_.root)
     budget = (reader.row_count + effort(filter_, reader)) / (GATHER_COST * row_cost)
-    cursor = lower_bound(filter_, key_id)
+    cursor = lowest_key(filter_)
     start = None if cursor is None else KeyBound(*cursor)
 
     def scan(start: KeyBound | None, count: int) -> tuple[Rows, int, Key | None]:

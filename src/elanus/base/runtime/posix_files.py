@@ -54,6 +54,8 @@ _SYNC_FILE_RANGE_WRITE: Final = 2
 """The `sync_file_range(2)` flag that starts writeback without waiting."""
 _MAP_FIXED: Final = 0x10
 """The `mmap(2)` flag, equal on Linux and macOS, that replaces the mapping at a given address."""
+_PY_BUFFER_WORDS: Final = 11
+"""Enough pointers to hold a `Py_buffer` of the stable ABI."""
 _FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None) if sys.platform == "darwin" else None
 
 
@@ -112,15 +114,22 @@ def _libc_mmap() -> Any:
     return found
 
 
+def _address_of(region: mmap.mmap) -> int:
+    """Return the address of a read-only buffer, which `from_buffer` of ctypes refuses, from its `Py_buffer`."""
+    view = (ctypes.c_void_p * _PY_BUFFER_WORDS)()
+    ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(region), view, 0)
+    address: int = view[0]
+    ctypes.pythonapi.PyBuffer_Release(view)
+    return address
+
+
 def _map_untracked(descriptor: int, size: int) -> mmap.mmap:
     """Map a file read-only without keeping a descriptor, like `trackfd=False` of Python 3.13.
 
     `mmap.mmap` would duplicate the descriptor. So it only reserves, owns and later unmaps the address range, and libc
     maps the file over that range."""
-    import numpy as np
-
     region = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=mmap.PROT_READ)
-    address = np.frombuffer(region, np.uint8).ctypes.data
+    address = _address_of(region)
     if _libc_mmap()(address, size, mmap.PROT_READ, mmap.MAP_SHARED | _MAP_FIXED, descriptor, 0) != address:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return region

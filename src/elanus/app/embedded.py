@@ -1,21 +1,23 @@
-"""`elanus.connect("./demo.db")`: a Milvus client of a folder, with no server to start; `elanus.address("./demo.db")`: a
-URI of the same, for libraries that make their own client.
+"""Embedded mode: `elanus.connect("./demo.db")` returns a Milvus client for a directory, with no server to start.
 
-The folder is served by a helper process of its own (`app.helper`) over a private Unix socket. The first client starts
-it, every further client of any process joins it, and it leaves ten seconds after the last one. This module is the
-client's half and runs in the user's process: it is synchronous, loads `pymilvus` on first use, and never the server.
+`elanus.address("./demo.db")` returns a URI for the same store, for libraries that create their own client.
 
-A client holds one connection to the helper's presence socket for its life; that connection is how the helper counts
-clients, and how a client knows without asking that its helper is alive. Every call passes `Reviver`, which looks at it
-first, so a helper that was killed is started again by the next call.
+A helper process (`app.server.embedded_server`) serves the directory over a private Unix socket. The first client starts
+it, further clients from any process join it, and it exits ten seconds after the last one. This module is the client
+side and runs in the user's process: it is synchronous, imports `pymilvus` on first use, and never imports the server.
 
-Repeating a call
-1. The channel never reached a helper: nothing was sent, the call is sent again, whatever it is.
-2. The helper went away with the call under way: reads are sent again. A write may have happened or not. It is not
-   repeated, nor is `pymilvus` allowed to: the caller gets a MilvusException that says so and decides.
+Each client holds one connection to the helper's presence socket. The helper counts clients by these connections, and a
+client uses its own to see, without a call, that the helper is alive. `Reviver` checks it before every call, so the next
+call restarts a helper that was killed.
 
-A client made from an address has no `Reviver`. A thread holds the presence socket for it instead, and starts the helper
-again, at the same address, as soon as it is gone. Calls until then fail, or are repeated by pymilvus's own rules.
+Retries:
+
+1. If the channel never reached a helper, nothing was sent, and any call is resent.
+2. If the helper died during the call, reads are resent. A write may or may not have been applied. Neither this module
+   nor `pymilvus` retries it; the caller gets a MilvusException that says so.
+
+A client created from an address has no `Reviver`. A thread holds the presence connection instead, and restarts the
+helper at the same address as soon as it is gone. Calls in between fail, or are retried by pymilvus's own rules.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from elanus.base.errors import ElanusError, InUseError, OutcomeUnknownError, Sto
 if TYPE_CHECKING:
     from pymilvus import MilvusClient
 
-# --- what client and helper agree on --------------------------------------------------------------------------------
+# --- the protocol between client and helper -------------------------------------------------------------------------
 SERVER_SOCKET = "s"
 PRESENCE_SOCKET = "p"
 GREETING = b"elanus\n"
@@ -52,29 +54,29 @@ REFUSED = "elanus-helper: refused: "
 UNUSABLE = "elanus-helper: unusable: "
 
 # --- bounds ---------------------------------------------------------------------------------------------------------
-START_S_MAX = 120.0  # a helper that replays a long log is still starting
-ANSWER_S_MAX = 10.0  # a helper that is alive greets within this
-REPEAT_S_MAX = 30.0  # how long one call is sent again
+START_S_MAX = 120.0  # a helper may need to replay a long WAL
+ANSWER_S_MAX = 10.0  # a live helper sends its greeting within this time
+REPEAT_S_MAX = 30.0  # retry deadline of one call
 REPEAT_PAUSE_S = 0.05
 BUSY_PAUSE_S_MAX = 0.2
-SILENT_DEATHS_MAX = 10  # somebody kills helpers as fast as they start
+SILENT_DEATHS_MAX = 10  # beyond this, something is killing helpers as they start
 VERDICT_BYTES_MAX = 64 * 1024
-REVIVAL_PAUSE_S_MAX = 60.0  # between attempts where the folder cannot be served
+REVIVAL_PAUSE_S_MAX = 60.0  # between attempts while the directory cannot be served
 
-# gRPC's words when no connection could be made, so that nothing can have been sent.
+# gRPC's message when no connection was made, which proves that nothing was sent.
 NEVER_SENT = "failed to connect to all addresses"
 
 # A URL, also after `Path` has collapsed its double slash, or a bare host and port.
 _SERVER_ADDRESS = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://|(?:https?|tcp|grpc|unix|s3):/|(?:localhost|[\d.]+):\d+$")
 
-# Calls that change nothing, or whose repetition changes nothing more.
+# Read-only and idempotent calls.
 REPEATABLE_PREFIXES = ("Search", "HybridSearch", "Query", "Get", "Describe", "Show", "Has", "List", "Check", "Flush")
 REPEATABLE = frozenset(
     {"Connect", "AllocTimestamp", "LoadCollection", "LoadPartitions", "ReleaseCollection", "ReleasePartitions"}
 )
 
-# Detached from the client: a grandchild in a session of its own, so that nobody has to reap it and no Ctrl-C meant for
-# the client reaches it.
+# Daemonizes the helper as a grandchild in its own session, so that it needs no reaping and does not receive the
+# client's Ctrl-C.
 LAUNCH = (
     "import os, sys; os.fork() and os._exit(0); os.setsid(); "
     "from elanus.app.server.embedded_server import main; main(*sys.argv[1:])"
@@ -82,16 +84,16 @@ LAUNCH = (
 
 
 def connect(path: str | os.PathLike[str], **options: Any) -> MilvusClient:
-    """A `pymilvus.MilvusClient` of the folder `path`, which is made if missing.
+    """Return a `pymilvus.MilvusClient` for the directory `path`, which is created if missing.
 
-    `options` are passed to MilvusClient (`db_name`, `timeout`, …). Any number of processes may connect to one folder;
-    all see the same data. Close the client, or let it go, to let the helper leave.
+    `options` are passed to MilvusClient (`db_name`, `timeout`, …). Any number of processes may connect to one
+    directory, and all see the same data. Close or drop the client to let the helper process exit.
 
-    Raises InUseError when a server that is not a helper holds the folder, StorageError when the folder cannot be used.
+    Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
     link = _link(path)
     link.begin()
-    # These take longer to load than the helper to start.
+    # Imported after the launch, because they take longer to load than the helper takes to start.
     import grpc
     import pymilvus
 
@@ -110,7 +112,7 @@ def connect(path: str | os.PathLike[str], **options: Any) -> MilvusClient:
     )
     reviver = Reviver(link, pymilvus.MilvusException, grpc.StatusCode.UNAVAILABLE)
     channel = LinkedChannel(grpc.intercept_channel(raw, reviver), link)
-    # Unless a database is named, pymilvus 2.6.7 to 2.6.9 take the socket's folder for one.
+    # Without a database name, pymilvus 2.6.7 to 2.6.9 mistake the socket's directory for one.
     options["db_name"] = options.get("db_name") or "default"
     client = pymilvus.MilvusClient(uri=link.address, dedicated=True, channel=channel, **options)
     weakref.finalize(client, link.drop)
@@ -118,17 +120,17 @@ def connect(path: str | os.PathLike[str], **options: Any) -> MilvusClient:
 
 
 def address(path: str | os.PathLike[str]) -> str:
-    """Where the folder `path`, which is made if missing, is served: a URI for what makes a Milvus client of its own.
+    """Serve the directory `path`, created if missing, and return a URI for libraries that create their own client.
 
-    It is a Unix socket (`unix:/…`) that only this user can open, and the same for every process. The helper stays at
-    least as long as this process. Killed, it is back within a second or two; calls until then may fail, or be repeated
-    by pymilvus, writes too. The clients of `connect` wait for it, and repeat no write.
+    The URI is a Unix socket (`unix:/…`) that only this user can open, and is the same in every process. The helper
+    process lives at least as long as this one. If killed, it restarts within a second or two; calls in between may fail
+    or be retried by pymilvus, including writes. Clients from `connect` wait for it instead, and never retry a write.
 
-    Raises InUseError when a server that is not a helper holds the folder, StorageError when the folder cannot be used.
+    Raises InUseError if a server other than a helper holds the directory, or StorageError if it is unusable.
     """
     link = _link(path)
     with _addressed_lock:
-        asking = (os.getpid(), link.address)  # a forked child has the parent's sockets, but none of its threads
+        asking = (os.getpid(), link.address)  # a forked child inherits the sockets, but not the threads
         held = _addressed.get(asking, link)
         held.ensure()
         if held is link:
@@ -142,7 +144,7 @@ _addressed_lock = threading.Lock()
 
 
 def _keep_alive(link: HelperLink) -> None:
-    """Start the helper again whenever it is gone, for the life of the process."""
+    """Restart the helper whenever it exits, for the life of this process."""
     pause_s = REPEAT_PAUSE_S
     while True:
         try:
@@ -150,7 +152,7 @@ def _keep_alive(link: HelperLink) -> None:
             link.wait_gone()
             pause_s = REPEAT_PAUSE_S
         except ElanusError:
-            # Somebody else has the folder, or it is no longer usable; the library's own calls fail meanwhile.
+            # The directory is locked by another server or unusable; the library's calls fail meanwhile.
             time.sleep(pause_s)
             pause_s = min(2 * pause_s, REVIVAL_PAUSE_S_MAX)
 
@@ -190,9 +192,9 @@ def _check_writable(folder: str) -> None:
 
 
 def runtime_folder(folder: str) -> str:
-    """The private folder of the helper of `folder`: short enough for socket names, safe from other users.
+    """Return the helper's private socket directory, which is short enough for socket paths.
 
-    It depends on the user and the folder alone, as every process has to come to the same name.
+    It depends only on the user and `folder`, so that every process derives the same name.
     """
     base = os.environ.get("ELANUS_RUNTIME_DIR") or f"/tmp/elanus-{os.getuid()}"
     name = hashlib.sha256(os.fsencode(folder)).hexdigest()[:16]
@@ -212,7 +214,7 @@ def _make_private(path: str) -> None:
 
 
 class HelperLink:
-    """This client's connection to the presence socket of its folder's helper; starts helpers as needed. Thread-safe."""
+    """A client's connection to its helper's presence socket. Starts helpers as needed. Thread-safe."""
 
     def __init__(self, folder: str, socket_dir: str) -> None:
         self._folder = folder
@@ -224,7 +226,7 @@ class HelperLink:
 
     @property
     def address(self) -> str:
-        """Where the helper's Milvus service listens."""
+        """The address of the helper's Milvus service."""
         return f"unix:{self._socket_dir}/{SERVER_SOCKET}"
 
     def begin(self) -> None:
@@ -235,9 +237,9 @@ class HelperLink:
                 self._launched = Launch(self._folder, self._socket_dir)
 
     def ensure(self) -> None:
-        """Return when a helper is there. Costs a microsecond while it is.
+        """Wait until a helper is running, which takes a microsecond if it already is.
 
-        Raises UnavailableError, InUseError or StorageError when none can be had.
+        Raises UnavailableError, InUseError or StorageError if none can be started.
         """
         with self._lock:
             if self._closed:
@@ -248,7 +250,7 @@ class HelperLink:
             self._presence = self._join()
 
     def wait_gone(self) -> None:
-        """Return when the helper that `ensure` found has ended."""
+        """Wait until the helper that `ensure` found has exited."""
         presence = self._presence
         if presence is not None:
             gone = select.poll()
@@ -256,12 +258,12 @@ class HelperLink:
             gone.poll()
 
     def drop(self) -> None:
-        """No longer count as a client; a later `ensure` joins again."""
+        """Stop counting as a client; a later `ensure` rejoins."""
         with self._lock:
             self._let_go()
 
     def close(self) -> None:
-        """No longer count as a client, for good."""
+        """Stop counting as a client, permanently."""
         with self._lock:
             self._closed = True
             self._let_go()
@@ -294,7 +296,7 @@ class HelperLink:
         raise UnavailableError(f"the helper of {self._folder} did not start within {START_S_MAX:.0f} s")
 
     def _greeted(self) -> socket.socket | None:
-        """A counted connection, or None where no helper listens."""
+        """Return a presence connection that the helper has counted, or None if no helper is listening."""
         presence = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         presence.settimeout(ANSWER_S_MAX)
         try:
@@ -312,7 +314,7 @@ class HelperLink:
 
 
 def is_open(presence: socket.socket) -> bool:
-    """Whether the other end of a non-blocking socket is still there."""
+    """Return whether the peer of a non-blocking socket is still connected."""
     try:
         return presence.recv(1, socket.MSG_PEEK) != b""
     except BlockingIOError:
@@ -322,7 +324,7 @@ def is_open(presence: socket.socket) -> bool:
 
 
 def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
-    """Start one that writes its verdict to that descriptor. It is detached, see `LAUNCH`."""
+    """Start a detached helper (see `LAUNCH`) that writes its startup status to the descriptor `verdict`."""
     package_parent = str(Path(__file__).resolve().parents[2])
     path = os.environ.get("PYTHONPATH")
     starter = subprocess.Popen(
@@ -334,11 +336,11 @@ def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
         env=os.environ | {"PYTHONPATH": f"{path}{os.pathsep}{package_parent}" if path else package_parent},
         start_new_session=True,
     )
-    starter.wait()  # it forks at once and ends
+    starter.wait()  # it forks and exits immediately
 
 
 class Launch:
-    """A helper process being started, and the pipe on which it says how that went."""
+    """A starting helper process, and the pipe on which it reports its startup status."""
 
     def __init__(self, folder: str, socket_dir: str) -> None:
         self._pipe, theirs = os.pipe()
@@ -348,7 +350,7 @@ class Launch:
             os.close(theirs)
 
     def verdict(self, deadline: float) -> str:
-        """The helper's verdict line, or all it said where it ended without one: nothing, where it was killed."""
+        """Return the helper's status line, or all its output if it exited without one (none if it was killed)."""
         said = b""
         readable = select.poll()  # `select.select` fails on descriptors above 1023.
         readable.register(self._pipe, select.POLLIN)
@@ -369,7 +371,7 @@ class Launch:
 
 
 class Reviver:
-    """Passes every call on to a living helper; told in the module's docstring. A gRPC unary interceptor."""
+    """A gRPC unary interceptor that restarts the helper if needed and applies the module's retry rules."""
 
     def __init__(self, link: HelperLink, error_type: Any, unavailable: Any) -> None:
         self._link = link
@@ -377,7 +379,7 @@ class Reviver:
         self._unavailable = unavailable
 
     def intercept_unary_unary(self, continuation: Any, details: Any, request: Any) -> Any:
-        """The call's outcome; waits for it, also where the caller asked for a future."""
+        """Make the call and wait for its outcome, even if the caller asked for a future."""
         method = details.method.rpartition("/")[2]
         deadline = time.monotonic() + REPEAT_S_MAX
         while True:
@@ -404,25 +406,24 @@ class Reviver:
 
 
 def is_repeatable(method: str) -> bool:
-    """Whether sending the call a second time can change nothing more than the first did."""
+    """Return whether the call is safe to resend."""
     return method in REPEATABLE or method.startswith(REPEATABLE_PREFIXES)
 
 
 class LinkedChannel:
-    """A gRPC channel whose end is also the end of its link: `MilvusClient.close` comes through here."""
+    """A gRPC channel that also closes its `HelperLink` when `MilvusClient.close` closes it."""
 
     def __init__(self, channel: Any, link: HelperLink) -> None:
         self._channel = channel
         self._link = link
 
     def __deepcopy__(self, memo: dict[int, Any]) -> LinkedChannel:
-        """Itself: pymilvus before 2.6.10 copies all that it is given, and a connection has no copy."""
+        """Return self: pymilvus before 2.6.10 deep-copies its arguments, and a connection cannot be copied."""
         return self
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._channel, name)
 
     def close(self) -> None:
-        """Close both."""
         self._channel.close()
         self._link.close()

@@ -1,2 +1,1 @@
-"""Shipped test machinery: conformance suites per port, virtual runtime, the disk that forgets, the simulator, and a
-fixture of pytest's with real servers."""
+"""Test tools shipped with the package: conformance suites, fakes, harnesses, the simulator and a pytest plugin."""

@@ -1,4 +1,4 @@
-"""A client in plain Python for worlds and simulations: rows are dicts, answers are dicts.
+"""A plain Python client for test harnesses and simulations, with rows and results as dicts.
 
 client = Client(world)
 await client.create()
@@ -55,7 +55,7 @@ Row = dict[str, Any]
 
 
 def row(number: int, value: int = 0, **more: Any) -> Row:
-    """A row of FIELDS whose vector stands at (number, 0)."""
+    """Return a row of `FIELDS` whose vector is (number, 0)."""
     return {"id": number, "vector": [float(number), 0.0], "value": value, "name": f"n{number}", **more}
 
 
@@ -71,7 +71,7 @@ def python_values(column: Column) -> list[Any]:
 
 
 def sent(field: FieldSchema, values: Sequence[Any]) -> IncomingField:
-    """A column as clients send it."""
+    """Build a column in the form that clients send."""
     valid = np.array([value is not None for value in values])
     filler: Any = 0
     if field.data_type.is_string:
@@ -97,20 +97,20 @@ def sent(field: FieldSchema, values: Sequence[Any]) -> IncomingField:
 
 
 class Place(Protocol):
-    """Where a client is: a proxy to talk to, and a clock."""
+    """What a client needs from its environment: a proxy and a clock."""
 
     @property
     def proxy(self) -> Frontend:
-        """What clients talk to now."""
+        """The current proxy."""
         ...
 
     async def sleep(self, seconds: float) -> None:
-        """By the place's clock."""
+        """Sleep on the environment's clock."""
         ...
 
 
 class Client:
-    """Calls on one collection, by way of its place's proxy, whichever process that now is."""
+    """Makes calls on one collection through the environment's current proxy."""
 
     def __init__(self, world: Place, name: str = "c", fields: tuple[FieldSchema, ...] = FIELDS) -> None:
         self.world = world
@@ -120,7 +120,7 @@ class Client:
 
     @property
     def proxy(self) -> Frontend:
-        """What the calls go to."""
+        """The proxy that receives the calls."""
         return self.world.proxy
 
     # --- collection -------------------------------------------------------------------------------------------------
@@ -206,7 +206,7 @@ class Client:
         )
 
     async def rows(self, filter: str = "", fields: tuple[str, ...] = ("*",), **more: Any) -> list[Row]:
-        """Matching rows in key order."""
+        """Return the matching rows in primary key order."""
         if not filter and "limit" not in more:
             filter = 'id >= ""' if self.fields[0].data_type.is_string else "id > -9000000000000000000"
         reply = await self.query(filter, fields, **more)
@@ -217,7 +217,7 @@ class Client:
         return [one["id"] for one in await self.rows(filter, ("id",), **more)]
 
     async def values(self, **more: Any) -> dict[Any, int]:
-        """`value` by key."""
+        """Return the `value` field by primary key."""
         return {one["id"]: one["value"] for one in await self.rows("", ("id", "value"), **more)}
 
     async def count(self, filter: str = "", **more: Any) -> int:
@@ -227,12 +227,12 @@ class Client:
     async def search(
         self, vector: Sequence[float], k: int = 10, *, consistency: Consistency = STRONG, **more: Any
     ) -> list[tuple[Any, float]]:
-        """Key and score of each hit, best first."""
+        """Return each hit's key and score, best first."""
         reply = await self.search_reply(vector, k, consistency=consistency, **more)
         return list(zip(python_values(reply.keys), reply.scores.tolist(), strict=True))
 
     async def search_rows(self, vector: Sequence[float], k: int = 10, **more: Any) -> list[Row]:
-        """The hits with their fields, best first."""
+        """Return the hits with their fields, best first."""
         reply = await self.search_reply(vector, k, **more)
         columns = {one.field.name: python_values(one.column) for one in reply.fields}
         columns[self.fields[0].name] = python_values(reply.keys)
@@ -253,7 +253,7 @@ class Client:
             )
         )
 
-    # --- upkeep -----------------------------------------------------------------------------------------------------
+    # --- maintenance ------------------------------------------------------------------------------------------------
     async def flush(self) -> None:
         """Seal everything written so far and wait for it."""
         (flushed,) = await self.proxy.flush(FlushRequest(collections=(self.name,)))
@@ -261,7 +261,7 @@ class Client:
         await self._until(lambda: self.proxy.flush_state(state))
 
     async def compact(self, *, major: bool = False) -> None:
-        """Merge what can be merged and wait for it."""
+        """Run a manual compaction and wait for it."""
         reply = await self.proxy.compact(CompactRequest(collection=self.name, major=major))
 
         async def is_compacted() -> bool:
@@ -270,7 +270,7 @@ class Client:
         await self._until(is_compacted)
 
     async def _until(self, is_so: Callable[[], Awaitable[bool]]) -> None:
-        """Ask again, ever less often."""
+        """Poll with exponential backoff until the condition holds."""
         pause_s = POLL_S
         while not await is_so():
             await self.world.sleep(pause_s)

@@ -1,9 +1,8 @@
-"""Faults between a real client and a real server: a TCP front that delays, breaks and loses, by chance from a seed.
+"""A TCP proxy that injects seeded faults between a real client and a real server.
 
-Any SDK can be pointed at it. What a client then meets is what networks and restarts do to it: calls that take long,
-connections that break before the request was delivered, replies that are lost though the call was carried out. Which
-chunk of bytes meets what follows from the seed and the order of chunks, so a run is similar each time, not identical:
-real time has no seed.
+Any SDK can be pointed at it. The client then sees what networks and restarts cause: slow calls, connections that break
+before the request is delivered, and replies that are lost after the call was executed. Faults follow from the seed and
+the order of the chunks, so runs are similar but not identical, since real time is not deterministic.
 """
 
 from __future__ import annotations
@@ -18,8 +17,10 @@ CHUNK_BYTES: Final = 64 * 1024
 
 
 class Outage(msgspec.Struct, frozen=True, kw_only=True):
-    """How likely a chunk of bytes (about one message) meets each fault; all 0: none. `delay_s` is the longest delay.
-    `restart_every_s`: the server is stopped and started again about so often; 0: never."""
+    """The probability of each fault per chunk of bytes (about one message); all 0 means no faults.
+
+    `delay_s` is the maximum delay. `restart_every_s` is the approximate interval between server restarts (0: never).
+    """
 
     seed: int = 0
     delayed: float = 0.0
@@ -33,7 +34,7 @@ CALM: Final = Outage()
 
 
 class Front:
-    """Listens on a port of its own and passes everything on to the server behind, or does not."""
+    """Listens on its own port and forwards to the server at `behind`, injecting faults."""
 
     def __init__(self) -> None:
         self.behind: tuple[str, int] | None = None
@@ -45,12 +46,12 @@ class Front:
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     async def start(self, host: str = "127.0.0.1") -> None:
-        """Take a free port."""
+        """Listen on a free port."""
         self._server = await asyncio.start_server(self._accept, host, 0)
         self.address = "{}:{}".format(*self._server.sockets[0].getsockname()[:2])
 
     def meet(self, outage: Outage) -> None:
-        """From now on these faults."""
+        """Inject these faults from now on."""
         self._outage = outage
         self._chance = random.Random(outage.seed)
 
@@ -104,7 +105,7 @@ class Front:
                 writer.transport.abort()
 
     async def _breaks(self, is_reply: bool) -> bool:
-        """Whether the connection breaks here; a delay on the way."""
+        """Possibly delay a chunk, and return whether the connection breaks at it."""
         outage, chance = self._outage, self._chance
         if outage.delayed and chance.random() < outage.delayed:
             await asyncio.sleep(chance.random() * outage.delay_s)

@@ -1,8 +1,8 @@
-"""`elanus restore`: collections of a backup come to be on a server again, all that were asked for or none.
+"""`elanus restore`: restores collections from a backup to a server, atomically.
 
-The server says first which ids and channels they will have. Files are sent under the names that follow; a large one in
-parts. At last the server is told what to make of them, and makes it in one go. Until then nobody sees anything of it,
-and what was sent for a restore that is never finished is deleted there.
+The server first reserves their ids and channels. The files are uploaded under the resulting keys, large ones in parts.
+A final call commits everything at once. Nothing is visible until then, and the server deletes the uploads of a restore
+that never finishes.
 """
 
 from __future__ import annotations
@@ -82,8 +82,10 @@ class Wanted:
 async def restore(
     runtime: Runtime, source: ObjectStore, server: Backups, backup: Backup, wanted: Wanted, say: Say
 ) -> tuple[CollectionMoment, ...]:
-    """Restore what is wanted; the collections as they are now. CorruptedError names a damaged file; then, as after any
-    other error, nothing was restored."""
+    """Restore the selection and return the restored collections.
+
+    Raises CorruptedError for a damaged file. After any error, nothing was restored.
+    """
     moment = backup.moment
     collections = wanted.chosen(backup)
     request = RestoreRequest(
@@ -105,14 +107,14 @@ async def restore(
         )
         await server.finish_restore(Restoration(restore_id=draft.restore_id, moment=made))
     except BaseException:
-        with suppress(ElanusError):  # It ends by itself.
+        with suppress(ElanusError):  # Otherwise it expires.
             await server.end_restore(draft.restore_id)
         raise
     return moved
 
 
 class _Upload:
-    """Files of a backup on their way to a server; implements `adoption.Carrier`."""
+    """Uploads a backup's files to a server. Implements `segment.restore.Carrier`."""
 
     def __init__(self, runtime: Runtime, source: ObjectStore, server: Backups, restore_id: int, say: Say) -> None:
         self._runtime = runtime

@@ -1,4 +1,4 @@
-"""What `elanus backup`, `elanus backups` and `elanus restore` do."""
+"""The implementation of `elanus backup`, `elanus backups` and `elanus restore`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 def make_backup(given: argparse.Namespace) -> None:
-    """`elanus backup`."""
+    """Run `elanus backup`."""
     if "://" not in given.server and not os.path.exists(f"{given.server}/{META_NAME}"):
         raise BackupError(f"{given.server} holds no store")
 
@@ -49,7 +49,7 @@ def make_backup(given: argparse.Namespace) -> None:
 
 
 def list_backups(given: argparse.Namespace) -> None:
-    """`elanus backups`."""
+    """Run `elanus backups`."""
 
     async def run(runtime: Runtime) -> list[str]:
         source = await _open(runtime, given.place, writes=False)
@@ -73,7 +73,7 @@ def _line(backup: Backup) -> str:
 
 
 def restore_backup(given: argparse.Namespace) -> None:
-    """`elanus restore`."""
+    """Run `elanus restore`."""
 
     async def run(runtime: Runtime) -> str:
         source = await _open(runtime, given.place, writes=False)
@@ -103,7 +103,7 @@ def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
 
 
 async def _open(runtime: Runtime, place: str, *, writes: bool) -> ObjectStore:
-    """The object store of a place. One that is only read need not be writable."""
+    """Open a backup location as an object store. It must be writable only if `writes` is set."""
     parts = urlsplit(place)
     if "://" in place and parts.scheme != "file":
         return await open_place(runtime, os.environ, place, writes=writes)

@@ -1,5 +1,4 @@
-"""The command line of `elanus backup`, `elanus backups` and `elanus restore`. Their work stands in `backup_work.py`: no
-other command, and no server, waits for what it needs."""
+"""The flags of `elanus backup`, `backups` and `restore`. The implementation, `backup.py`, is imported on demand."""
 
 from __future__ import annotations
 
@@ -12,37 +11,39 @@ from elanus.app.config.settings import TOKEN_VARIABLE
 from elanus.model.schema import DEFAULT_DATABASE
 
 BACKUP: Final = (
-    "Copy everything that a server, a cluster or a folder holds at one moment to PLACE, while it is used. What earlier "
-    "backups have brought there is not copied again, and each backup is complete by itself. Stopped half-way, the next "
-    "one goes on."
+    "Copy a point-in-time state of a server, cluster or data directory to PLACE, while it stays online. "
+    "Backups are incremental: files from earlier backups are not copied again, yet each backup is "
+    "complete by itself. If interrupted, the next backup resumes the copy."
 )
-BACKUPS: Final = "List the backups in PLACE, the newest last."
+BACKUPS: Final = "List the backups in PLACE, oldest first."
 RESTORE: Final = (
-    "Bring collections of a backup back, to any server, cluster or folder: all of them, or those named, under the same "
-    "names or others. All come to be, or none."
+    "Restore collections from a backup to any server, cluster or data directory: all of them or those "
+    "named, under the same names or new ones. The restore is atomic."
 )
-PLACE: Final = "a folder, or s3://BUCKET/PREFIX, az://…, gs://…"
-SERVER: Final = "http://HOST:PORT of a server or of a cluster's proxy, or the folder of a store that no server has open"
+PLACE: Final = "a directory, or s3://BUCKET/PREFIX, az://…, gs://…"
+SERVER: Final = "http://HOST:PORT of a server or a cluster's proxy, or a data directory that no server has open"
 _WORK: Final = "elanus.app.commands.backup"
 
 
 def add(commands: Any) -> None:
-    """Add the commands."""
-    command = commands.add_parser("backup", help="copy a store, while it is used", description=BACKUP)
-    command.add_argument("place", metavar="PLACE", help=f"where backups are kept: {PLACE}")
+    command = commands.add_parser("backup", help="back up a store while it stays online", description=BACKUP)
+    command.add_argument("place", metavar="PLACE", help=f"the backup location: {PLACE}")
     _add_server(command, "--from")
     command.add_argument(
-        "--keep", metavar="N", type=_count, help="delete all but the newest N backups afterwards, with their files"
+        "--keep",
+        metavar="N",
+        type=_count,
+        help="afterwards, delete all but the newest N backups and their unused files",
     )
     command.set_defaults(action=lambda given: import_module(_WORK).make_backup(given))
     command = commands.add_parser("backups", help="list backups", description=BACKUPS)
     command.add_argument("place", metavar="PLACE", help=PLACE)
-    command.add_argument("--verify", action="store_true", help="read every file of them, and compare the checksums")
+    command.add_argument("--verify", action="store_true", help="read all their files and verify the checksums")
     command.set_defaults(action=lambda given: import_module(_WORK).list_backups(given))
-    command = commands.add_parser("restore", help="bring collections of a backup back", description=RESTORE)
-    command.add_argument("place", metavar="PLACE", help=f"where the backup is: {PLACE}")
+    command = commands.add_parser("restore", help="restore collections from a backup", description=RESTORE)
+    command.add_argument("place", metavar="PLACE", help=f"the backup location: {PLACE}")
     _add_server(command, "--to")
-    command.add_argument("--backup", metavar="NAME", default="", help="its name, or how that begins; else the newest")
+    command.add_argument("--backup", metavar="NAME", default="", help="backup name or its prefix (default: the newest)")
     command.add_argument(
         "--collection",
         metavar="[DATABASE/]NAME[=[DATABASE/]NEW]",
@@ -50,7 +51,7 @@ def add(commands: Any) -> None:
         default=[],
         type=_names,
         dest="names",
-        help="only this one, perhaps by another name; as often as needed",
+        help="restore only this collection, optionally under another name; repeatable",
     )
     command.add_argument(
         "--database",
@@ -61,7 +62,7 @@ def add(commands: Any) -> None:
         dest="databases",
         help="restore this database with its collections, aliases and properties, optionally as NEW; repeatable",
     )
-    command.add_argument("--access", action="store_true", help="bring users, roles and their rights, too")
+    command.add_argument("--access", action="store_true", help="also restore users, roles and their privileges")
     command.set_defaults(action=lambda given: import_module(_WORK).restore_backup(given))
 
 
@@ -71,13 +72,13 @@ def _add_server(command: argparse.ArgumentParser, name: str) -> None:
         "--token",
         metavar="USER:PASSWORD",
         default=os.environ.get(TOKEN_VARIABLE, ""),
-        help=f"for a server with access control (default: ${TOKEN_VARIABLE})",
+        help=f"credentials for a server with access control (default: ${TOKEN_VARIABLE})",
     )
 
 
 def _count(text: str) -> int:
     if not text.isdecimal() or not int(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of backups from 1 on")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of backups")
     return int(text)
 
 

@@ -1,7 +1,7 @@
-"""A mirror: a process that serves clients on the port of the process that owns the store, and what that one serves.
+"""A read worker: a process that shares the primary's port and serves the same collections.
 
-`nodes/read_workers/protocol.py` says what a mirror is and asks for. `ReadWorkerRoles` connects its roles; `ReadWorker`
-is the server around them, on the owner's folder, to which it writes only what restores bring.
+`nodes/read_workers/protocol.py` describes the protocol. `ReadWorkerRoles` wires up its roles. `ReadWorker` is the
+server around them; it uses the primary's data directory, and writes only restore uploads there.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from elanus.nodes.streaming.read_worker import ReadWorkerStreamingNode
 from elanus.objects.posix import open_posix
 
 OWNER_ID: Final = 1
-"""Of the only node that the owner's coordinator knows. A mirror has its own roles answer for it."""
+"""The id of the only node that the primary's coordinator knows. A worker maps it to its own roles."""
 
 
 class ReadWorkerRoles:
-    """The roles of a mirror, connected with one another and with the owner's."""
+    """A worker's roles, connected to each other and to the primary's."""
 
     def __init__(
         self,
@@ -43,8 +43,10 @@ class ReadWorkerRoles:
         name: str,
         tell: Callable[[], bytes] = bytes,
     ) -> None:
-        """`make` gives what makes the roles, with the owner's metadata and log. `name`: this mirror's. `tell` gives the
-        metrics of the process."""
+        """`make` creates the role factory from the primary's meta store and WAL.
+
+        `tell` returns this process's metrics.
+        """
         self._transport = transport
         self._tell = tell
         self._name = name
@@ -62,23 +64,23 @@ class ReadWorkerRoles:
         self.node_id = 0
 
     async def join(self) -> None:
-        """Return when everything is served that the owner serves."""
+        """Join the primary, and return once this worker serves everything that it does."""
         roles = {Streaming: self.streaming, Query: self.query, ProxyCache: self.proxy, Teller: self}
         offered = cast("dict[type, object]", roles)
         self.node_id = await self._origin.join(self._name, await self._transport.serve(offered))
 
     async def metrics(self) -> bytes:
-        """See `origin.Teller`."""
+        """Implement `protocol.Teller`."""
         return self._tell()
 
     async def leave(self) -> None:
-        """Serve nobody any more. The owner finds out by itself if it cannot be told."""
+        """Deregister from the primary, which otherwise notices by itself."""
         with suppress(UnavailableError, ReplyLostError):
             await self._origin.leave(self._name)
 
 
 class ReadWorker:
-    """See the module's head; implements `serve.Server`."""
+    """The server of a read worker process. Implements `serve.Server`."""
 
     def __init__(self, settings: Settings, owner: StoreOwner, slot: int) -> None:
         self._settings = settings
@@ -89,7 +91,7 @@ class ReadWorker:
 
     @classmethod
     async def start(cls, owner: StoreOwner, slot: int, settings: Settings) -> ReadWorker:
-        """Join the owner and serve. `slot`: no other mirror that lives has the same."""
+        """Join the primary and serve. `slot` must be unique among the live workers."""
         mirror = cls(settings, owner, slot)
         await mirror._host.unless_failed(mirror._open())
         return mirror
@@ -127,20 +129,20 @@ class ReadWorker:
         self._wire = client_server(proxy, self._host, server)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, self.roles.node_id, self._host, self._settings)
-            self._host.runtime.tasks.spawn(proxy.access.ask_for_ever(self.roles.node_id), name="hearing of rights")
+            self._host.runtime.tasks.spawn(proxy.access.ask_for_ever(self.roles.node_id), name="refresh RBAC policy")
         self.address = await listen(self._wire, server, shares_port=True)
 
-    # --- while it runs ----------------------------------------------------------------------------------------------
+    # --- running ----------------------------------------------------------------------------------------------------
     def fault(self) -> str:
-        """Why it cannot serve; empty when it can."""
+        """Return why the worker cannot serve, or an empty string."""
         return self._host.failure()
 
     def metrics(self) -> bytes:
-        """Prometheus text."""
+        """Return the metrics as Prometheus text."""
         return self._host.metrics.render()
 
     def warnings(self) -> tuple[str, ...]:
-        """What its operator should see to, though it can serve."""
+        """Return non-fatal warnings for the operator."""
         return self._host.warnings()
 
     async def wait_failed(self) -> None:
@@ -148,7 +150,7 @@ class ReadWorker:
         await self._host.wait_failed()
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls and let those under way end."""
+        """Reject new calls and let in-flight ones finish."""
         await self._wire.stop(grace_s)
         await self.roles.leave()
         await self._host.runtime.stop_tasks()

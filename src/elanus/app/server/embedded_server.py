@@ -1,23 +1,24 @@
-"""The server process behind `elanus.connect`: one folder, a private socket, gone when nobody needs it.
+"""The helper process behind `elanus.connect`: serves one directory on a private socket, and exits when idle.
 
-Started by `app.embedded` as `main(data, socket_dir)`, detached from the client that happened to be first. Its
-socket_dir folder is private to the user and holds
+`app.embedded` starts it as `main(data, socket_dir)`, detached from the first client. `socket_dir` is private to the
+user and holds:
 
-    LOCK   held for the life of the helper: at most one per folder
-    s      the socket that Milvus clients speak to
-    p      presence: every client keeps one connection open here for its life
-    log    what the helper had to say since it began to serve
+    LOCK   held for the helper's life, so there is at most one per directory
+    s      the socket for Milvus clients
+    p      the presence socket: every client keeps one connection open to it
+    log    the helper's output since it began to serve
 
-Until it serves, standard error is a pipe to the client that started it, and one line on it is the verdict: `READY`,
-`BUSY` (another helper has the folder, or is about to) or `REFUSED` with the reason.
+Until it serves, standard error is a pipe to the client that started it. One line on it reports the startup status:
+`READY`, `BUSY` (another helper has the directory, or is about to) or `REFUSED` with the reason.
 
-Race stories
-1. Two clients start two helpers. LOCK decides; the loser says `busy` and its client joins the winner.
-2. A client connects while the helper leaves. The listener is closed before anything else, and a client is counted
-   only once it has been greeted; one that was accepted by the kernel alone reads an end of file and starts anew.
-3. The old helper was killed and left its sockets behind. They are removed under LOCK, never before it is held.
-4. The store's folder was deleted, or replaced by a copy, while its helper idled. The next client is not greeted, the
-   helper leaves at once, and the client starts another on what is there now.
+Races:
+
+1. Two clients start two helpers. LOCK decides; the loser reports `BUSY`, and its client joins the winner.
+2. A client connects while the helper is exiting. The listener is closed first, and a client counts only once it is
+   greeted; one that only the kernel accepted reads end-of-file and starts over.
+3. A killed helper left its sockets behind. They are removed only while holding LOCK.
+4. The data directory was deleted or replaced while its helper was idle. The next client is not greeted, the helper
+   exits immediately, and the client starts a new one on the current directory.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ LOG_FILE = "log"
 
 
 def main(data: str, socket_dir: str) -> None:
-    """Serve the folder `data` from the runtime folder until idle. Never returns anything; speaks through `_say`."""
+    """Serve the directory `data` on the sockets in `socket_dir` until idle. Reports its status through `_say`."""
     os.umask(0o077)
     try:
         lock = FolderLock.acquire(socket_dir)
@@ -73,7 +74,7 @@ def _run(data: str, socket_dir: str) -> None:
 
 
 class Presence:
-    """Counts clients by the connections they hold open, and ends when there were none for `embedded.idle_exit_s`."""
+    """Counts clients by their open connections, and ends the server after `embedded.idle_exit_s` without any."""
 
     def __init__(self, chosen: Settings, socket_dir: str) -> None:
         self._idle_exit_s = chosen.embedded.idle_exit_s
@@ -86,10 +87,10 @@ class Presence:
         self._timer: asyncio.TimerHandle | None = None
 
     def announce(self, _: Running) -> None:
-        """Nothing yet: the verdict is spoken when clients can be counted."""
+        """Do nothing: READY is reported only once clients can be counted."""
 
     async def until_idle(self) -> None:
-        """Serve presence until idle; afterwards no client can be greeted."""
+        """Serve the presence socket until idle. No client is greeted afterwards."""
         self._served = _identity(self._data)
         async with self._listening():
             self._arm()
@@ -138,7 +139,7 @@ class Presence:
 
 
 def _identity(folder: str) -> tuple[int, int] | None:
-    """What tells a folder from another one of its name."""
+    """Return the directory's device and inode, which distinguish it from a replacement."""
     try:
         found = os.stat(folder)
     except FileNotFoundError:
@@ -147,7 +148,7 @@ def _identity(folder: str) -> tuple[int, int] | None:
 
 
 def _say(verdict: str) -> None:
-    """The first line to the client that started us; nobody listening is fine."""
+    """Send the status line to the client that started this helper, ignoring a closed pipe."""
     with contextlib.suppress(OSError):
         os.write(sys.stderr.fileno(), (" ".join(verdict.split()) + "\n").encode())
 

@@ -1,4 +1,4 @@
-"""What the cases of every conformance suite share: `ids=case_name` names them to pytest."""
+"""Helpers shared by the conformance suites. Pass `ids=case_name` to pytest to name their cases."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from typing import Any
 
 
 def case_name(case: Callable[..., Any]) -> str:
-    """A readable test id."""
+    """Return a readable test id."""
     return getattr(case, "__name__", "case")
 
 
 async def raises(kind: type[BaseException], call: Awaitable[object]) -> None:
-    """The call fails in that way, or the case does."""
+    """Assert that the call raises `kind`."""
     try:
         await call
     except kind:

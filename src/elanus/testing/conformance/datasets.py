@@ -1,4 +1,4 @@
-"""The vectors that the suites for indexes and metrics are played on, and twins that compute everything in float64."""
+"""Test vectors for the index and metric suites, with float64 reference implementations."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ DENSE_TYPES: Final = (
 
 @dataclass(frozen=True)
 class Truth:
-    """Every score (q, n), and all rows of each query, the best first and equal ones by row."""
+    """Ground truth: all scores (q, n), and each query's full ranking, best first with ties by row."""
 
     scores: np.ndarray
     metric: Metric
@@ -39,16 +39,16 @@ class Truth:
 
     @classmethod
     def of(cls, scores: np.ndarray, metric: Metric) -> Truth:
-        """With the ranking that the scores give."""
+        """Derive the ranking from the scores."""
         scores.flags.writeable = False
         return cls(scores, metric, np.argsort(-scores if metric.larger_is_better else scores, axis=1, kind="stable"))
 
     def first(self, count: int) -> Truth:
-        """Of the first queries alone."""
+        """Return the ground truth of the first `count` queries."""
         return Truth(self.scores[:count], self.metric, self.ranking[:count])
 
     def best(self, k: int, keeps: Bools) -> Rows:
-        """The k best of the rows that each query keeps (q, n), -1 where there are no more."""
+        """Return each query's k best rows under its mask `keeps` (q, n), padded with -1."""
         lines = np.arange(len(keeps) + 1) * keeps.shape[1]
         kept = np.flatnonzero(keeps.reshape(-1)[(self.ranking + lines[:-1, None]).reshape(-1)])
         bounds = np.searchsorted(kept, lines)
@@ -61,7 +61,7 @@ class Truth:
 
 @dataclass(frozen=True)
 class Data:
-    """Vectors as they are stored (n, …), and queries (q, …) as searches take them."""
+    """Vectors in their stored form (n, …), and queries in the form that searches take (q, …)."""
 
     stored: np.ndarray
     queries: np.ndarray
@@ -69,48 +69,48 @@ class Data:
 
     @property
     def is_binary(self) -> bool:
-        """Whether they are bits."""
+        """Whether the vectors are binary."""
         return self.stored.dtype == np.uint8
 
     @property
     def column(self) -> Vectors | ScoredVectors:
-        """The vectors as a segment has them."""
+        """The vectors as a segment's column."""
         return BinaryVectors(self.stored) if self.is_binary else Vectors(self.stored)
 
     @property
     def buildable(self) -> Any:
-        """The vectors as `build` takes them."""
+        """The vectors in the form that `build` takes."""
         return self.stored if self.is_binary else as_float32(self.stored)
 
     @property
     def shape(self) -> tuple[int, int]:
-        """Rows and dimension."""
+        """(row count, dimension)."""
         return len(self.stored), self.stored.shape[1] * (8 if self.is_binary else 1)
 
     def first(self, count: int) -> Data:
-        """The same with the first rows alone."""
+        """Return a copy with only the first `count` rows."""
         return Data(self.stored[:count].copy(), self.queries)
 
     def asking(self, queries: np.ndarray) -> Data:
-        """The same with other queries."""
+        """Return a copy with other queries."""
         return replace(self, queries=queries)
 
     def query_of(self, row: int) -> np.ndarray:
-        """A row as the one query (1, …) that it makes."""
+        """Return a row as a single query (1, …)."""
         return self.stored[row : row + 1] if self.is_binary else as_float32(self.stored[row : row + 1])
 
     def scores(self, metric: Metric) -> np.ndarray:
-        """Every score (q, n)."""
+        """Return all scores (q, n)."""
         return self.truth(metric).scores
 
     def truth(self, metric: Metric) -> Truth:
-        """The same with the ranking, worked out once."""
+        """Return the scores and their ranking, cached."""
         if metric not in self._truths:
             self._truths[metric] = Truth.of(self._scored(metric), metric)
         return self._truths[metric]
 
     def _scored(self, metric: Metric) -> np.ndarray:
-        """A metric of another package is its own reference; `conformance_metric` checks it."""
+        """Compute all scores. A plug-in metric is its own reference, which `conformance.metric` checks."""
         if metric.extension is not None:
             return np.array([metric.extension.scores(query, self.buildable) for query in self.queries], np.float64)
         if self.is_binary:
@@ -120,8 +120,10 @@ class Data:
 
 @dataclass(frozen=True)
 class SparseData(Data):
-    """`stored` is dense (n, space) here, 0 where a row has no entry; `queries` are packed as `sparse` says. Every row
-    and every query has an entry of dimension 0, so that every row is a hit."""
+    """Sparse test data. `stored` is dense (n, space), with 0 for missing entries; `queries` are packed.
+
+    Every row and query has an entry in dimension 0, so that every row is a hit.
+    """
 
     @property
     def column(self) -> SparseVectors:
@@ -150,13 +152,13 @@ class SparseData(Data):
 
 
 def entries_of(row: np.ndarray) -> bytes:
-    """A dense row (space,) as a sparse vector is stored, its zeros left out."""
+    """Encode a dense row (space,) as a stored sparse vector, omitting zeros."""
     dimensions = np.flatnonzero(row).astype(np.uint32)
     return np.column_stack((dimensions, row[dimensions].view(np.uint32))).tobytes()
 
 
 def _sparse_data(rows: int) -> SparseData:
-    """Rows of about 20 dimensions of 200, low ones more often."""
+    """Generate rows with about 20 of 200 dimensions set, favouring low ones."""
     random = np.random.default_rng(3)
     shares = 1 / np.arange(1, SPARSE_SPACE + 1)
     has = random.random((rows + QUERIES, SPARSE_SPACE)) < np.minimum(1, 5 * shares)
@@ -168,7 +170,7 @@ def _sparse_data(rows: int) -> SparseData:
 
 @cache
 def clustered(rows: int = ROWS, seed: int = 1) -> tuple[Floats, Floats]:
-    """Vectors around 50 centres, a zero vector and some duplicates among them, and queries of the same kind."""
+    """Generate vectors and queries around 50 centres. The vectors include a zero vector and duplicates."""
     random = np.random.default_rng(seed)
     centres = random.normal(size=(50, DIMENSION))
     values = centres[random.integers(0, 50, rows)] + 0.6 * random.normal(size=(rows, DIMENSION))
@@ -180,7 +182,7 @@ def clustered(rows: int = ROWS, seed: int = 1) -> tuple[Floats, Floats]:
 
 @cache
 def data_of(data_type: DataType, rows: int = ROWS) -> Data:
-    """`clustered()` as vectors of that type, or bits that are clustered likewise."""
+    """Return `clustered()` in this vector type, or similarly clustered binary or sparse vectors."""
     if data_type is DataType.SPARSE_FLOAT_VECTOR:
         return _sparse_data(rows)
     if data_type is DataType.BINARY_VECTOR:
@@ -204,7 +206,7 @@ def data_of(data_type: DataType, rows: int = ROWS) -> Data:
 
 
 def reference_bit_scores(vectors: np.ndarray, queries: np.ndarray, metric: Metric) -> np.ndarray:
-    """Every score (q, n) of vectors of bits, from the definition; signatures are numbers of 8 bits."""
+    """Compute all scores (q, n) of binary vectors by definition. MinHash signatures are 8-bit values."""
     if metric is Metric.MHJACCARD:
         return np.asarray((vectors == queries[:, None]).mean(axis=2))
     x, q = (np.unpackbits(array, axis=1).astype(np.float64) for array in (vectors, queries))
@@ -216,7 +218,7 @@ def reference_bit_scores(vectors: np.ndarray, queries: np.ndarray, metric: Metri
 
 
 def reference_scores(vectors: Floats, queries: Floats, metric: Metric) -> np.ndarray:
-    """Every score (q, n), in float64, straight from the definition."""
+    """Compute all scores (q, n) in float64, by definition."""
     x, q = vectors.astype(np.float64), queries.astype(np.float64)
     if metric is Metric.L2:
         return np.array([((query - x) ** 2).sum(axis=1) for query in q]).reshape(len(q), len(x))
@@ -227,7 +229,7 @@ def reference_scores(vectors: Floats, queries: Floats, metric: Metric) -> np.nda
 
 
 def reference_best(scores: np.ndarray, k: int, metric: Metric, keep: Bools | None = None) -> Rows:
-    """The k best kept rows (q, k), -1 where there are no more; `keep` is (n,), or (q, n)."""
+    """Return the k best rows (q, k) under the mask `keep`, (n,) or (q, n), padded with -1."""
     badness = -scores if metric.larger_is_better else scores.copy()
     kept = np.ones(scores.shape[1], np.bool_) if keep is None else keep
     badness[np.broadcast_to(~kept, badness.shape)] = np.inf
@@ -238,19 +240,19 @@ def reference_best(scores: np.ndarray, k: int, metric: Metric, keep: Bools | Non
 
 
 def recall_by_score(found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric) -> float:
-    """Share of true places that were filled by a row at least as good as the worst true one: equal scores count."""
+    """Return tie-aware recall: a hit counts if it scores at least as well as the worst true neighbour."""
     good, wanted = (int(counts.sum()) for counts in _filled_places(found, scores, truth, metric))
     return 1.0 if wanted == 0 else min(1.0, good / wanted)
 
 
 def recalls_by_score(found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric) -> np.ndarray:
-    """The same of each query alone."""
+    """Like `recall_by_score`, per query."""
     good, wanted = _filled_places(found, scores, truth, metric)
     return np.where(wanted == 0, 1.0, np.minimum(1.0, good / np.maximum(wanted, 1)))
 
 
 def _filled_places(found: BestRows, scores: np.ndarray, truth: Rows, metric: Metric) -> tuple[np.ndarray, np.ndarray]:
-    """Of each query: how many rows came back that are at least as good as the worst true one, and how many are true."""
+    """Count, per query, the hits at least as good as the worst true neighbour, and the true neighbours."""
     sign = -1.0 if metric.larger_is_better else 1.0
     real = np.take_along_axis(scores, np.maximum(truth, 0), axis=1) * sign
     limit = np.where(truth >= 0, real, np.finfo(np.float64).min).max(axis=1)
@@ -262,8 +264,10 @@ def _filled_places(found: BestRows, scores: np.ndarray, truth: Rows, metric: Met
 def assert_well_formed(
     found: BestRows, scores: np.ndarray | None, k: int, metric: Metric, keep: Bools | None = None
 ) -> None:
-    """Shape, dtypes, order, padding, no row twice, kept rows only, and scores that are the rows' own; `scores` None
-    where those of an index are only near them."""
+    """Check a result's shape, dtypes, order, padding, uniqueness, mask and scores.
+
+    Pass `scores` as None for an index whose scores are approximate.
+    """
     assert found.scores.shape == found.rows.shape == (len(found.rows), k)
     assert found.scores.dtype == np.float32
     assert found.rows.dtype == np.int64

@@ -1,4 +1,4 @@
-"""What every `runtime.Files` promises, as functions of an empty folder on it, whatever the file system lacks.
+"""The conformance suite for the runtime's `Files` interface. Each case takes an empty directory.
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 def test_real_disk(case, tmp_path): case(PosixFiles(), str(tmp_path))
@@ -25,7 +25,7 @@ def _refused(kind: type[Exception], work: Callable[[], object]) -> None:
 
 
 def _makes_hard_links(files: Files, folder: str) -> bool:
-    """Whether the file system has them; where it has none, a link does nothing."""
+    """Return whether the file system supports hard links. If it does not, check that `link` has no effect."""
     _write(files, f"{folder}/one", b"1")
     try:
         files.link(f"{folder}/one", f"{folder}/two")

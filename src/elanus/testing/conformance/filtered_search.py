@@ -1,5 +1,7 @@
-"""The promise of `index.plan` about filtered searches, held by any index type, whatever the rows that pass have to do
-with the queries and however little effort the parameters ask for."""
+"""Checks the guarantee of `index.planner` for filtered searches on any index type.
+
+It must hold however the filter correlates with the queries, and however weak the search parameters are.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +24,16 @@ RECALL_MIN: Final = 0.95
 SHARES: Final = (0.0001, 0.003, 0.01, 0.05, 0.1, 0.34, 0.5, 0.8, 0.95, 0.99, 1.0)
 CORRELATED_QUERIES: Final = 24
 COMPLETE_QUERIES: Final = 4
-"""How many are asked with masks of their own; of an index that answers exactly."""
+"""Queries per mask for an exact index."""
 
 
 @dataclass(frozen=True)
 class Subject:
-    """An index, the vectors that it indexes, as stored and as the planner takes them, and search parameters of little
-    and of much effort; `is_strong` if the latter reach `RECALL_MIN` without a mask."""
+    """An index under test, with its vectors as stored (`data`) and as the planner takes them (`column`).
+
+    `weak` and `strong` are cheap and expensive search parameters. `is_strong`: the latter reach `RECALL_MIN` without a
+    filter.
+    """
 
     index: VectorIndex
     data: Data
@@ -39,12 +44,12 @@ class Subject:
 
     @property
     def metric(self) -> Metric:
-        """Of the index."""
+        """The index's metric."""
         return self.index.metric
 
 
 def check_uncorrelated(subject: Subject) -> None:
-    """Masks that have nothing to do with the queries, one query a call and many."""
+    """Check filters that are independent of the queries, with single and batched queries."""
     metric, column, queries = subject.metric, subject.column, subject.data.queries
     efforts = [subject.strong, subject.weak]
     if isinstance(subject.index, CompleteIndex):  # Its parameters trade results away, and are not made up for.
@@ -59,7 +64,7 @@ def check_uncorrelated(subject: Subject) -> None:
             alone = _joined(
                 [search_planned(subject.index, column, replace(asked, queries=one[None]), mask) for one in queries]
             )
-            if params and share > NEARLY_ALL:  # There the effort decides what is found.
+            if params and share > NEARLY_ALL:  # Here the search parameters determine the result.
                 assert (together.rows == alone.rows).all(), "many queries in a call find other rows than each alone"
             for found in (together, alone):
                 recalls = _check_promise(found, np.tile(keep, (len(queries), 1)), truth)
@@ -68,8 +73,10 @@ def check_uncorrelated(subject: Subject) -> None:
 
 
 def check_correlated(subject: Subject) -> None:
-    """Masks of which the passing rows are near the query, far from it, or anywhere; little effort is asked of an index
-    that is always asked, because it claims to cost nothing."""
+    """Check filters whose passing rows are near the query, far from it, or random.
+
+    The index gets weak parameters and reports zero cost, so that the planner always uses it.
+    """
     index, metric, data = subject.index, subject.metric, subject.data
     asked = VectorSearch(data.queries[:CORRELATED_QUERIES], K, metric, subject.weak)
     if isinstance(index, CompleteIndex):
@@ -91,7 +98,7 @@ def check_correlated(subject: Subject) -> None:
 
 
 def _check_promise(found: BestRows, keeps: Bools, truth: Truth) -> np.ndarray:
-    """min(k, passing) rows of each query that pass, with their own scores; the recall of each query."""
+    """Check that each query has min(k, passing) passing rows with correct scores. Return each query's recall."""
     assert_well_formed(found, truth.scores, K, truth.metric)
     present = found.rows >= 0
     assert np.take_along_axis(keeps, np.maximum(found.rows, 0), axis=1)[present].all(), "a row that does not pass"
@@ -100,7 +107,7 @@ def _check_promise(found: BestRows, keeps: Bools, truth: Truth) -> np.ndarray:
 
 
 def _check_recall(recalls: np.ndarray, what: str) -> None:
-    """Not less than promised beyond the noise of so few queries (two standard errors)."""
+    """Check the recall guarantee, allowing two standard errors for the small sample."""
     noise = 2 * recalls.std() / np.sqrt(len(recalls))
     assert recalls.mean() + noise >= RECALL_MIN, f"recall {recalls.mean():.3f}, {what}"
 
@@ -110,13 +117,16 @@ def _joined(found: Sequence[BestRows]) -> BestRows:
 
 
 def kept_rows(kind: str, share: float, scores: np.ndarray, metric: Metric) -> Bools:
-    """A share of the rows, by chance or "near" to a query with these scores (n,) or "far" from it: see `_kept`."""
+    """Like `_kept`, given the query's scores (n,) instead of its ranking."""
     return _kept(kind, share, np.argsort(-scores if metric.larger_is_better else scores, kind="stable"))
 
 
 def _kept(kind: str, share: float, ranking: Rows) -> Bools:
-    """A share of the rows, one at least: by chance, or those "near" to the query whose best rows come first in
-    `ranking` (n,), or those "far" from it, so that all that is near fails."""
+    """Return a mask of `share` of the rows, at least one.
+
+    `kind` selects them at "random", "near" the query with this `ranking` (n,), or "far" from it, so that all near rows
+    fail.
+    """
     count = max(1, round(share * len(ranking)))
     keep = np.zeros(len(ranking), np.bool_)
     order = np.random.default_rng(count).permutation(len(ranking)) if kind == "random" else ranking
@@ -125,7 +135,7 @@ def _kept(kind: str, share: float, ranking: Rows) -> Bools:
 
 
 class FreeIndex:
-    """A real index that claims to cost nothing."""
+    """Wraps a real index and reports zero search cost."""
 
     def __init__(self, index: VectorIndex) -> None:
         self.index_type, self.metric = index.index_type, index.metric
@@ -134,5 +144,4 @@ class FreeIndex:
         self.scores_exactly = index.scores_exactly
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Nothing."""
         return 0.0

@@ -1,8 +1,8 @@
-"""What every index with a file of its own must do, checked against a reference that computes everything in float64.
+"""The conformance suite for vector index types that are built into files, with a float64 reference.
 
-A test module calls `check_index(case)` for every case of `index_cases()`; who writes an index type of their own calls
-it with cases of theirs, and has a type that Elanus can serve when nothing is raised. Nothing here knows what an index
-does inside; thresholds hold for clustered data of a few thousand rows.
+Tests call `check_index(case)` for every case of `index_cases()`. Authors of a plug-in index type call it with their own
+cases; if nothing is raised, Elanus can serve the type. The checks treat the index as a black box, and their thresholds
+are tuned for a few thousand rows of clustered data.
 """
 
 from __future__ import annotations
@@ -43,18 +43,20 @@ from elanus.testing.conformance.datasets import (
 from elanus.testing.conformance.filtered_search import RECALL_MIN, SHARES, K, Subject, check_uncorrelated
 
 COST_RATIO_MIN: Final = 2.0
-"""Estimated costs that are nearer to one another need not show in the time."""
+"""Estimated costs with a smaller ratio need not differ in measured time."""
 TIME_RATIO_MIN: Final = 1.2
-"""So much more time effort takes that is estimated to cost `COST_RATIO_MIN` times as much."""
+"""The measured time ratio required when the estimated costs differ by `COST_RATIO_MIN`."""
 TIMED_MAX: Final = 60
-"""Runs of each kind before an index is given up: what counts is the least time, which every run may come nearer to."""
+"""Maximum timed runs per parameter set. The minimum time counts, and each run can only improve it."""
 
 
 @dataclass(frozen=True)
 class IndexCase:
-    """One index type under one metric over vectors of one type. `weak` and `strong` are search parameters of little and
-    of much effort; `recall_min` is what the strong ones must reach, less than `RECALL_MIN` only where the type's codes
-    cannot tell near rows apart and nothing refines them."""
+    """One index type with one metric and one vector type.
+
+    `weak` and `strong` are cheap and expensive search parameters. `recall_min` is the recall that the strong ones must
+    reach; it is below `RECALL_MIN` only for coarse quantization without refinement.
+    """
 
     index_type: str
     metric: Metric
@@ -66,12 +68,12 @@ class IndexCase:
 
     @property
     def label(self) -> str:
-        """For test ids."""
+        """The test id."""
         return f"{self.index_type}-{self.metric}-{self.data_type.label.removesuffix('Vector')}"
 
     @property
     def resolved(self) -> ResolvedIndex:
-        """What to build: the definition as a user would write it, checked and resolved."""
+        """The index to build: a user-style definition, validated and resolved."""
         dimension = BINARY_DIMENSION if self.data_type is DataType.BINARY_VECTOR else DIMENSION
         field = FieldSchema(100, "v", self.data_type, type_params={"dim": str(dimension)})
         given = {"index_type": self.index_type, "metric_type": self.metric.value, **self.params}
@@ -79,12 +81,12 @@ class IndexCase:
 
     @property
     def data(self) -> Data:
-        """The vectors and queries it is checked with."""
+        """The test vectors and queries."""
         return data_of(self.data_type)
 
     @property
     def column(self) -> Vectors | ScoredVectors:
-        """The vectors as a search by the metric takes them."""
+        """The vectors in the form that a search with this metric takes."""
         return as_compared(self.data.column, self.metric, self.strong)
 
 
@@ -99,7 +101,7 @@ _MUCH: Final = {"ef": 400, "refine_k": 20.0}
 
 
 class _Way(NamedTuple):
-    """How a type is built and searched, whatever the vectors and the metric."""
+    """An index type's build and search parameters, for every vector type and metric."""
 
     index_type: str
     params: Mapping[str, str]
@@ -127,8 +129,10 @@ _WAYS: Final = (
 
 
 def index_cases() -> Iterator[IndexCase]:
-    """Every served index type with a file, under every metric and over every type of vectors that it takes; those over
-    lists of vectors, whose rows have no two vectors to compare, left out, and BM25, whose scores depend on all rows."""
+    """Yield a case for every file-backed index type, with each metric and vector type that it supports.
+
+    Vector arrays are omitted because their rows are not single vectors, and BM25 because its scores depend on all rows.
+    """
     for way in _WAYS:
         kind = registry.find_index_type(way.index_type)
         for data_type in sorted(kind.data_types - {DataType.ARRAY_OF_VECTOR}):
@@ -140,24 +144,24 @@ _FILES: Final[dict[str, bytes]] = {}
 
 
 def built(case: IndexCase) -> bytes:
-    """The file of the case over its data; made once."""
+    """Return the case's index file, cached."""
     if case.label not in _FILES:
         _FILES[case.label] = file_of(case)
     return _FILES[case.label]
 
 
 def file_of(case: IndexCase, data: Data | None = None) -> bytes:
-    """The case's file over its data, or over other data of the kind."""
+    """Build the case's index file over its own data, or over `data`."""
     return b"".join(registry.build(case.resolved, (data or case.data).buildable, 1))
 
 
 def opened(case: IndexCase) -> VectorIndex:
-    """The case's index over its data."""
+    """Load the case's index."""
     return registry.load(memoryview(built(case)))
 
 
 def check_search_and_effort(case: IndexCase) -> None:
-    """Enough effort finds nearly everything; more effort never finds less; what is found has its own score."""
+    """Check that strong parameters reach the recall target and do no worse than weak ones, with correct scores."""
     data = case.data
     index, scores = opened(case), data.scores(case.metric)
     assert (index.index_type, index.metric) == (case.index_type, case.metric)
@@ -175,8 +179,7 @@ def check_search_and_effort(case: IndexCase) -> None:
 
 
 def check_file(case: IndexCase) -> None:
-    """Two openings of one file answer with the same bits, so does the file saved and mapped, and so do many queries at
-    once and one by one; a damaged file is refused."""
+    """Check that results are bit-identical across loads, memory-mapping and batching, and that damage is detected."""
     queries, column = case.data.queries, case.column
     first, second = opened(case), opened(case)
     assert first.size_bytes == len(built(case))
@@ -196,7 +199,7 @@ def check_file(case: IndexCase) -> None:
 
 
 def _stored(case: IndexCase, folder: str) -> VectorIndex:
-    """The case's index saved, mapped, and where its type reads pieces, opened for that, as a query node does it."""
+    """Save the index and open it as a query node does: memory-mapped, and for direct reads if it is disk-based."""
     path, files = f"{folder}/index", PosixFiles()
     Path(path).write_bytes(built(case))
     local = files.open(path) if registry.lives_on_disk(case.index_type) else None
@@ -209,9 +212,11 @@ def _assert_same_bits(one: BestRows, two: BestRows) -> None:
 
 
 def check_time(case: IndexCase) -> None:
-    """Where much effort is estimated to cost much more, it does: in the time of the thread that searches, the least of
-    runs taken in turn, as many as it takes to show. What else the machine does makes runs longer, never shorter, and an
-    index that takes the same time for both does not come to differ by that."""
+    """Check that parameters with a much higher estimated cost really take longer.
+
+    Compares the minimum thread CPU time of alternating runs. Other load only lengthens runs, so it cannot make equally
+    fast searches appear different.
+    """
     index, queries = opened(case), case.data.queries
     weak, strong = (index.cost_us(index.candidates(K, params), params) for params in (case.weak, case.strong))
     if strong < COST_RATIO_MIN * weak:
@@ -225,7 +230,9 @@ def check_time(case: IndexCase) -> None:
         if TIME_RATIO_MIN * least_s[0] <= least_s[1]:
             return
     weak_s, strong_s = least_s
-    raise AssertionError(f"more effort takes no more time: {weak_s:.6f} s with little, {strong_s:.6f} s with much")
+    raise AssertionError(
+        f"more effort takes no more time: {weak_s:.6f} s with weak parameters, {strong_s:.6f} s with strong ones"
+    )
 
 
 def _thread_time_s(index: VectorIndex, queries: np.ndarray, k: int, params: Mapping[str, object]) -> float:
@@ -235,7 +242,7 @@ def _thread_time_s(index: VectorIndex, queries: np.ndarray, k: int, params: Mapp
 
 
 def check_equals(case: IndexCase) -> None:
-    """Rows with one and the same vector are all found, in their order, when one of them is asked for."""
+    """Check that a search for a duplicated vector finds all its rows, in row order."""
     data = case.data
     first, count = ROWS // 3, 20
     query = data.query_of(first)
@@ -250,7 +257,7 @@ def check_equals(case: IndexCase) -> None:
 
 
 def check_masks(case: IndexCase) -> None:
-    """Only kept rows come back, from an empty mask to a full one, from the index itself."""
+    """Check that the index itself returns only unmasked rows, for masks from empty to full."""
     data = case.data
     index, scores = opened(case), data.scores(case.metric)
     random = np.random.default_rng(7)
@@ -261,7 +268,7 @@ def check_masks(case: IndexCase) -> None:
 
 
 def check_small(case: IndexCase) -> None:
-    """Fewer rows than k, than lists, than a graph's degree; every row is found where the effort allows it."""
+    """Check fewer rows than k, `nlist` or the graph degree: strong parameters must find every row."""
     for rows in (1, 2, 7):
         data = case.data.first(rows)
         index = registry.load(memoryview(file_of(case, data)))
@@ -271,7 +278,7 @@ def check_small(case: IndexCase) -> None:
 
 
 def check_beyond(case: IndexCase) -> None:
-    """A k beyond the rows: from the index a padded answer, behind the planner every row, best first."""
+    """Check k above the row count: the index pads its result, and the planner returns every row, best first."""
     data, k = case.data, ROWS + 7
     queries = data.queries[:3]
     index, scores = opened(case), data.asking(queries).scores(case.metric)
@@ -283,12 +290,12 @@ def check_beyond(case: IndexCase) -> None:
 
 
 def check_planned(case: IndexCase) -> None:
-    """Behind the planner: what it promises under masks that have nothing to do with the queries."""
+    """Check the planner's guarantee for filters that are independent of the queries."""
     check_uncorrelated(_subject(case))
 
 
 def check_correlated(case: IndexCase) -> None:
-    """And under those that have."""
+    """Check the planner's guarantee for filters that correlate with the queries."""
     filtered_search.check_correlated(_subject(case))
 
 
@@ -310,6 +317,6 @@ CHECKS: Final = (
 
 
 def check_index(case: IndexCase) -> None:
-    """Everything above."""
+    """Run all checks."""
     for check in CHECKS:
         check(case)

@@ -1,11 +1,10 @@
-"""What every MetaStore must do: cases that a test runs on each implementation, and a dumb reference for random
-histories.
+"""The conformance suite for `MetaStore`, with a reference model for random histories.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
     def test_conforms(case): asyncio.run(with_my_store(case))
 
-A case gets a `MetaHarness` around an empty store and raises AssertionError. Time passes only by `pass_time`; a store
-with real leases implements it by waiting.
+A case takes a `MetaHarness` with an empty store, and raises AssertionError on failure. Time advances only through
+`pass_time`, which a store with real leases implements by sleeping.
 """
 
 from __future__ import annotations
@@ -43,33 +42,30 @@ from elanus.testing.conformance.cases import raises
 
 
 class ManualClock:
-    """A `runtime.Clock` that stands still until told to move."""
+    """A `Clock` that advances only when told to."""
 
     def __init__(self) -> None:
         self._now_s = 1_000.0
         self._sleepers: list[tuple[float, asyncio.Future[None]]] = []
 
     def now_ms(self) -> int:
-        """See Clock."""
         return int(self._now_s * 1000)
 
     def monotonic_s(self) -> float:
-        """See Clock."""
         return self._now_s
 
     async def sleep(self, seconds: float) -> None:
-        """See Clock."""
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._sleepers.append((self._now_s + seconds, woken))
         await woken
 
     def suspend(self, seconds: float) -> None:
-        """Let the machine sleep: time passes, timers stand still."""
+        """Simulate a system suspend: time passes, but timers do not advance."""
         self._now_s += seconds
         self._sleepers = [(until + seconds, woken) for until, woken in self._sleepers]
 
     async def advance(self, seconds: float) -> None:
-        """Let time pass and wake who is due."""
+        """Advance the time and wake the sleepers that are due."""
         self._now_s += seconds
         due = [woken for until, woken in self._sleepers if until <= self._now_s]
         self._sleepers = [(until, woken) for until, woken in self._sleepers if until > self._now_s]
@@ -79,14 +75,14 @@ class ManualClock:
 
 
 class MetaHarness(Protocol):
-    """An empty store, and its time."""
+    """An empty store and control over its time."""
 
     store: MetaStore
     second_s: float
-    """How long a second of the cases really lasts; a store whose leases take real time makes it short."""
+    """The real duration of one second in the cases; short for a store whose leases use real time."""
 
     async def pass_time(self, seconds: float) -> None:
-        """Let so many of the cases' seconds pass."""
+        """Let this many of the cases' seconds pass."""
         ...
 
 
@@ -94,14 +90,14 @@ Case = Callable[[MetaHarness], Awaitable[None]]
 
 
 async def put(store: MetaStore, key: str, value: bytes = b"", lease: int = NO_LEASE) -> int:
-    """Store unconditionally; the revision."""
+    """Store a value unconditionally and return the revision."""
     result = await store.transact((), (Put(key, value, lease),))
     assert result.succeeded
     return result.revision
 
 
 async def keys(store: MetaStore, prefix: str = "") -> list[str]:
-    """Keys under a prefix, in the store's order."""
+    """Return the keys with a prefix, in the store's order."""
     return [item.key for item in await store.range(prefix)]
 
 
@@ -246,7 +242,7 @@ async def cancelled_callers_leave_a_whole_store(harness: MetaHarness) -> None:
 
 # --- watch ----------------------------------------------------------------------------------------------------------
 async def take(changes: AsyncIterator[WatchBatch], count: int) -> list[WatchBatch]:
-    """The next `count` batches."""
+    """Return the next `count` batches."""
     return [await anext(changes) for _ in range(count)]
 
 
@@ -370,7 +366,7 @@ async def an_election_changes_hands(harness: MetaHarness) -> None:
     assert item is not None and item.create_revision > won.revision
 
 
-# --- end ------------------------------------------------------------------------------------------------------------
+# --- closing --------------------------------------------------------------------------------------------------------
 async def closed_is_closed(harness: MetaHarness) -> None:
     store = harness.store
     lease = await store.grant(5 * harness.second_s)
@@ -423,14 +419,14 @@ _COMPARES: Final = st.one_of(
 
 @dataclass(frozen=True)
 class Step:
-    """A transaction; revisions in compares count from the history's start."""
+    """One transaction. Revisions in its compares are relative to the start of the history."""
 
     compares: tuple[Compare, ...]
     operations: tuple[Operation, ...]
 
 
 def histories() -> st.SearchStrategy[list[Step]]:
-    """Random sequences of transactions on few keys."""
+    """Generate random sequences of transactions on a few keys."""
     operations = st.lists(_OPERATIONS, max_size=4, unique_by=lambda operation: operation.key).map(tuple)
     compares = st.lists(_COMPARES, max_size=2).map(tuple)
     return st.lists(st.builds(Step, compares, operations), max_size=25)
@@ -438,14 +434,14 @@ def histories() -> st.SearchStrategy[list[Step]]:
 
 @dataclass
 class Reference:
-    """A MetaStore as one would write it on the back of an envelope."""
+    """A minimal reference model of a MetaStore."""
 
     revision: int
     items: dict[str, Item] = field(default_factory=dict)
     log: list[WatchBatch] = field(default_factory=list)
 
     def transact(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> bool:
-        """Whether all compares held; if so the operations were done."""
+        """Apply the operations if all compares hold, and return whether they did."""
         for compare in compares:
             item = self.items.get(compare.key)
             found = getattr(item, compare.field.value) if item else (None if compare.field is Field.VALUE else 0)
@@ -468,8 +464,7 @@ class Reference:
 
 
 async def check_history(store: MetaStore, history: Sequence[Step]) -> Reference:
-    """Play the history on the store and on the reference; they agree after every step and on the whole log. The
-    reference."""
+    """Run the history on the store and the model, comparing them after each step and by watch. Return the model."""
     taken = await store.snapshot("")
     start = taken.revision
     reference = Reference(start, {item.key: item for item in taken.items})
@@ -495,7 +490,7 @@ def _shifted(compare: Compare, start: int) -> Compare:
 
 
 async def _check_watch(store: MetaStore, reference: Reference, start: int) -> None:
-    """Watching from the start and from the middle tells what the reference logged."""
+    """Check that watches from the start and from the middle deliver the model's log."""
     for after in {start, (start + reference.revision) // 2}:
         for prefix in ("", "a/"):
             expected = []

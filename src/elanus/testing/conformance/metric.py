@@ -1,6 +1,6 @@
-"""What a metric of another package must do to be served, checked against a reference of one pair in float64.
+"""The conformance suite for plug-in metrics, checked against a float64 reference for one pair of vectors.
 
-Who writes a metric calls `check_metric` with its name, once the package is installed.
+Install the plug-in's package, then call `check_metric` with the metric's name.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from elanus.testing.conformance.datasets import DENSE_TYPES, assert_well_formed,
 from elanus.testing.conformance.filtered_search import SHARES, K
 
 Reference = Callable[[np.ndarray, np.ndarray], float]
-"""The score of two vectors, float64 (dim,)."""
+"""Returns the score of two float64 vectors of shape (dim,)."""
 TOLERANCE: Final = 1e-4
 QUERIES: Final = 6
 
 
 def check_metric(name: str, reference: Reference) -> None:
-    """AssertionError, with what is wrong, if the installed metric of that name cannot be served."""
+    """Raise a descriptive AssertionError if Elanus cannot serve the installed metric `name`."""
     assert name not in Metric.__members__, f"{name} is a metric of Elanus, which cannot be replaced"
     extension = find_metric_extension(name)
     assert extension is not None, f"no installed package has an entry point {name} in elanus.metrics"
@@ -38,7 +38,7 @@ def check_metric(name: str, reference: Reference) -> None:
 
 
 def check_scores(extension: MetricExtension, reference: Reference) -> None:
-    """Blocks of every size, vectors of zeros and equal ones: each row scores what it scores alone."""
+    """Check scores for all block sizes, zero vectors and duplicates. A row's score must not depend on its block."""
     data = data_of(DataType.FLOAT_VECTOR)
     vectors, query = as_float32(data.stored), data.queries[0]
     untouched = vectors.copy(), query.copy()
@@ -57,7 +57,8 @@ def check_scores(extension: MetricExtension, reference: Reference) -> None:
 
 
 def check_search(name: str, reference: Reference, data_type: DataType) -> None:
-    """Behind the planner: the best rows, best first, under every mask and in a range, for k beyond the rows too."""
+    """Check planned searches: the best rows in order, with every mask, with a radius, and with k above the
+    row count."""
     metric, data = Metric(name), data_of(data_type)
     column = as_compared(Vectors(data.stored), metric, {})
     assert isinstance(column, ComparedVectors)

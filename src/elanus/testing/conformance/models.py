@@ -1,7 +1,7 @@
-"""What a model of another package must do to be asked by functions.
+"""The conformance suite for plug-in embedding and reranking models.
 
-Who writes one calls `check_embedding` or `check_reranker` with its name, once the package is installed. The model runs
-in the caller's process here, and in one of its own when a server asks it.
+Install the plug-in's package, then call `check_embedding` or `check_reranker` with the model's name. The model runs in
+the caller's process here, but in a separate process in a server.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ TEXTS: Final = (
     "今天天气很好 — a\u0301 שלום 👩\u200d🚀",
     "word " * 13_000,
 )
-"""Of any script, and as short and long as a field may hold."""
+"""Texts in various scripts, from the shortest to the longest that a field can hold."""
 TOLERANCE: Final = 1e-4
 
 
 def check_embedding(name: str, dimension: int) -> None:
-    """AssertionError, with what is wrong, if the installed model of that name cannot fill a field."""
+    """Raise a descriptive AssertionError if the installed embedding model `name` cannot fill a field."""
     worker = ModelWorker(EMBEDDINGS, name)
     for are_queries in (False, True):
         together = _answer(worker, Task(list(TEXTS), are_queries=are_queries))
@@ -41,7 +41,7 @@ def check_embedding(name: str, dimension: int) -> None:
 
 
 def check_reranker(name: str) -> None:
-    """AssertionError, with what is wrong, if the installed model of that name cannot order hits."""
+    """Raise a descriptive AssertionError if the installed reranking model `name` cannot rank hits."""
     worker = ModelWorker(RERANKERS, name)
     for query in (TEXTS[0], TEXTS[-1]):
         together = _answer(worker, Task(list(TEXTS), query))
@@ -55,7 +55,7 @@ def check_reranker(name: str) -> None:
 
 
 def _answer(worker: ModelWorker, task: Task) -> npt.NDArray[Any]:
-    """As a server gets it."""
+    """Run a task through the same encoding that a server uses."""
     told = msgspec.msgpack.decode(worker.answer(msgspec.msgpack.encode(task)), type=Told)
     values = np.frombuffer(told.data, told.dtype).reshape(told.shape)
     assert np.isfinite(values).all(), "a number is missing, or none"

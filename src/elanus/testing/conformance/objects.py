@@ -1,9 +1,9 @@
-"""What every ObjectStore must do: cases that a test runs on each implementation, and a dict as reference of histories.
+"""The conformance suite for `ObjectStore`, with a dict as the reference model for random histories.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
     def test_conforms(case): asyncio.run(case(my_empty_store))
 
-A case gets an empty store and raises AssertionError.
+A case takes an empty store, and raises AssertionError on failure.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ async def names_that_look_alike_stay_apart(store: ObjectStore) -> None:
 
 
 async def an_object_may_be_named_as_a_folder_is(store: ObjectStore) -> None:
-    """Not needed: Elanus names none so, and MinIO lists nothing below an object."""
+    """Optional: Elanus never uses such keys, and MinIO lists nothing below an object."""
     await _keeps_names(store, ["a", "a/b", "a/b.c", "a/b/c", "a/object"])
 
 
@@ -161,7 +161,7 @@ async def equal_writers_all_win(store: ObjectStore) -> None:
 
 
 async def one_of_several_large_writers_wins(store: ObjectStore) -> None:
-    """However a store sends what is large, the name is taken once, and by all of the winner's bytes."""
+    """Even with multipart uploads, exactly one writer wins, and the object has all of its bytes."""
     contents = [bytes([writer]) * (2 * MIB + writer) for writer in range(4)]
     outcomes = await asyncio.gather(*(store.put("large", content) for content in contents), return_exceptions=True)
     winners = [content for content, outcome in zip(contents, outcomes, strict=True) if outcome is None]
@@ -220,13 +220,13 @@ class Step:
 
 
 def histories(*, nested: bool = True) -> st.SearchStrategy[list[Step]]:
-    """Random sequences of puts and deletes on few keys; `nested`: one of them is named as the folder of others is."""
+    """Generate random puts and deletes on a few keys. With `nested`, one key is the directory of others."""
     keys = st.sampled_from(_KEYS if nested else _KEYS[1:])
     return st.lists(st.builds(Step, keys, st.one_of(_CONTENTS, st.none())), max_size=20)
 
 
 async def check_history(store: ObjectStore, history: Sequence[Step]) -> dict[str, bytes]:
-    """Play the history on an empty store and on a dict; they agree after every step. The dict."""
+    """Run the history on an empty store and on a dict, comparing them after each step. Return the dict."""
     reference: dict[str, bytes] = {}
     for step in history:
         if step.content is None:
@@ -243,7 +243,7 @@ async def check_history(store: ObjectStore, history: Sequence[Step]) -> dict[str
 
 
 async def contents(store: ObjectStore) -> dict[str, bytes]:
-    """Everything in the store."""
+    """Return all objects in the store."""
     found = {}
     for key in await store.list(""):
         found[key] = await store.get(key)

@@ -1,11 +1,11 @@
-"""What every transport between roles must do: cases that a test runs on each implementation.
+"""The conformance suite for `Transport`.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
     def test_conforms(case):
         asyncio.run(case(my_network))
 
-A case gets a network that members join, one transport each, and raises AssertionError. What a caller may conclude from
-an error is the heart of it: *unavailable* proves that the call never ran, *unknown* proves nothing.
+A case takes a network that creates one transport per member, and raises AssertionError on failure. The central property
+is what an error proves: *unavailable* means that the call never ran, and *unknown* proves nothing.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ T = TypeVar("T")
 
 
 class Network(Protocol):
-    """Members that can reach one another."""
+    """A set of members that can reach each other."""
 
     def join(self) -> Transport:
-        """A transport of a further member."""
+        """Return the transport of a new member."""
         ...
 
 
@@ -39,7 +39,7 @@ Case = Callable[[Network], Awaitable[None]]
 
 
 class Parcel(msgspec.Struct, frozen=True, kw_only=True):
-    """A value with something of every kind in it."""
+    """A test value with fields of every kind."""
 
     name: str
     batch: Batch
@@ -48,7 +48,7 @@ class Parcel(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Postman(Protocol):
-    """A role made for the cases."""
+    """The RPC protocol that the cases use."""
 
     async def echo(self, parcel: Parcel) -> Parcel: ...
     async def add(self, one: int, other: int = 1) -> int: ...
@@ -60,7 +60,7 @@ class Postman(Protocol):
 
 
 class Stranger(Protocol):
-    """A role that nobody offers."""
+    """A protocol that no member serves."""
 
     async def call(self) -> int: ...
 
@@ -74,7 +74,7 @@ ERRORS: Final[dict[str, ElanusError]] = {
 
 
 class Desk:
-    """Serves `Postman`; `done` counts the calls that ran to their ends, `begun` those that began."""
+    """Implements `Postman`, counting the calls that were `begun`, `done` and `cancelled`."""
 
     def __init__(self) -> None:
         self.begun = 0
@@ -108,7 +108,7 @@ class Desk:
 
 
 async def raised(call: Awaitable[Any]) -> ElanusError:
-    """The error that the call ends with."""
+    """Return the error that the call raises."""
     try:
         await call
     except ElanusError as error:
@@ -117,12 +117,12 @@ async def raised(call: Awaitable[Any]) -> ElanusError:
 
 
 async def until(condition: Callable[[], bool], seconds: float = 10.0) -> None:
-    """Wait for it."""
+    """Poll until the condition holds."""
     for _ in range(int(seconds / 0.01)):
         if condition():
             return
         await asyncio.sleep(0.01)
-    raise AssertionError("it never came to be")
+    raise AssertionError("the condition never became true")
 
 
 async def _pair(network: Network) -> tuple[Desk, Transport, Transport, Postman]:
@@ -207,7 +207,7 @@ async def what_is_not_offered_was_not_delivered(network: Network) -> None:
 
 
 async def a_member_that_left_was_not_reached(network: Network) -> None:
-    """The first call may still be written into the connection that is ending: its fate is unknown then."""
+    """The first call may still be written to the closing connection, in which case its outcome is unknown."""
     desk, server, client, postman = await _pair(network)
     await postman.wait(0.0)
     await server.close()
@@ -270,9 +270,9 @@ CASES: Final[tuple[Case, ...]] = (
 )
 
 
-# --- a connection that breaks ---------------------------------------------------------------------------------------
+# --- broken connections ---------------------------------------------------------------------------------------------
 async def a_lost_reply_is_an_unknown_outcome(network: Network, break_connections: Callable[[], None]) -> None:
-    """The connection breaks while a call runs: nobody can say. For networks that can be broken."""
+    """A connection that breaks during a call gives an unknown outcome. Only for networks that can be broken."""
     desk, server, client, postman = await _pair(network)
     running = asyncio.ensure_future(postman.wait(0.5))
     await until(lambda: desk.begun == 1)

@@ -1,10 +1,9 @@
-"""What every `wal.log.Log` promises, as coroutines of a harness; one suite for all of them.
+"""The conformance suite for `wal.log.Log`. Each case is a coroutine that takes a harness.
 
     @pytest.mark.parametrize("case", CASES, ids=case_name)
     def test_memory(case): run(lambda runtime: case(MemoryHarness(runtime)))
 
-`Reference` is the plain list against which a log on a disk that forgets is driven through any sequence of steps and
-cuts.
+`Reference` is a list-based model for checking a WAL through arbitrary sequences of operations and power cuts.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ Entry: TypeAlias = tuple[Position, bytes]
 
 
 class LogHarness(Protocol):
-    """A store under test."""
+    """A WAL under test."""
 
     log: Log
-    """The log as the living process has it."""
+    """The current process's WAL."""
 
     async def restart(self) -> None:
-        """Kill the process without warning; `log` becomes that of its successor, on the same store."""
+        """Simulate a crash. `log` becomes the successor process's WAL, on the same storage."""
         ...
 
 
@@ -44,21 +43,21 @@ Case: TypeAlias = Callable[[LogHarness], Awaitable[None]]
 
 
 async def confirmed() -> None:
-    """The confirmation of a term that nobody has superseded."""
+    """Confirm a term that is still current."""
 
 
 async def refused() -> None:
-    """The confirmation of a term that somebody has."""
+    """Fail to confirm a term that has been superseded."""
     raise FencedError("the meta store has a higher term")
 
 
 async def everything(log: Log, after: Position = ORIGIN, pchannel: str = PCHANNEL) -> list[Entry]:
-    """All that can be read now."""
+    """Return all records that are readable now."""
     return [(position, bytes(record)) async for position, record in log.read(pchannel, after)]
 
 
 def entries(term: int, batches: Sequence[Sequence[bytes]]) -> list[Entry]:
-    """What a reader must see of the batches of one term."""
+    """Return the entries that a reader must see for one term's batches."""
     return [
         (Position(term, sequence, offset), record)
         for sequence, batch in enumerate(batches)
@@ -159,7 +158,7 @@ async def appends_in_flight_at_the_fence_tell_the_truth(harness: LogHarness) -> 
 
 
 async def a_term_that_was_never_opened_is_no_gap(harness: LogHarness) -> None:
-    """Correctness A1: terms 6 and 7 are written to the meta store, 6 never opens."""
+    """Terms can be written to the meta store and never opened, as 6 is here."""
     first = await harness.log.open(PCHANNEL, 5, ORIGIN, confirmed)
     await first.append([b"acknowledged"])
     await raises(FencedError, harness.log.open(PCHANNEL, 6, ORIGIN, refused))
@@ -169,7 +168,7 @@ async def a_term_that_was_never_opened_is_no_gap(harness: LogHarness) -> None:
 
 
 async def a_slow_opener_that_was_superseded_never_serves(harness: LogHarness) -> None:
-    """Correctness A3: 7 opens, serves and truncates while 6 is between its fence and its first append."""
+    """Term 7 opens, serves and truncates while term 6 is between its fence and its first append."""
     first = await harness.log.open(PCHANNEL, 5, ORIGIN, confirmed)
     await first.append([b"a"])
 
@@ -285,7 +284,7 @@ async def _reads_all_or_says_truncated(log: Log, expected: list[Entry]) -> None:
 
 
 async def a_log_older_than_the_meta_store_is_refused(harness: LogHarness) -> None:
-    """Correctness A6, one way: the log lacks its end. Nor does it have it after some tries."""
+    """The WAL lacks the end that the meta store refers to, and repeated opens must not hide that."""
     for term in (1, 5, 6):
         await raises(CorruptedError, harness.log.open(PCHANNEL, term, Position(4, 2, 0), confirmed))
     writer = await harness.log.open(PCHANNEL, 7, ORIGIN, confirmed)
@@ -298,7 +297,7 @@ async def a_log_older_than_the_meta_store_is_refused(harness: LogHarness) -> Non
 
 
 async def a_meta_store_older_than_the_log_is_refused(harness: LogHarness) -> None:
-    """Correctness A6, the other way: the log lacks its beginning, as far as it was really deleted."""
+    """The WAL lacks the beginning that the meta store refers to, if truncation really deleted it."""
     for term in (1, 2, 3):
         writer = await harness.log.open(PCHANNEL, term, ORIGIN, confirmed)
         await writer.append([b"x"])
@@ -362,7 +361,7 @@ CASES: Final[list[Case]] = [
 
 @dataclass(slots=True)
 class Reference:
-    """A plain list of what a log must hold: batches that are certain, then batches that may or may not be there."""
+    """A model of a WAL's contents: batches that must be there, and batches that may or may not be."""
 
     certain: list[tuple[Position, tuple[bytes, ...]]] = field(default_factory=list)
     doubtful: list[tuple[Position, tuple[bytes, ...]]] = field(default_factory=list)
@@ -370,26 +369,26 @@ class Reference:
     """Records below it may be gone."""
 
     def appended(self, position: Position, batch: tuple[bytes, ...]) -> None:
-        """An append was acknowledged; it comes after all doubtful batches of earlier terms, which are settled."""
+        """Record an acknowledged append. It follows all doubtful batches of earlier terms, which are settled."""
         self.certain.append((position, batch))
 
     def uncertain(self, position: Position, batch: tuple[bytes, ...]) -> None:
-        """An append ended without a proof that it was not written."""
+        """Record an append whose outcome is unknown."""
         self.doubtful.append((position, batch))
 
     def truncate(self) -> Position:
-        """Allow all below the last certain batch to go; returns the new floor."""
+        """Allow everything below the last certain batch to be truncated, and return the new floor."""
         if self.certain:
             self.floor = max(self.floor, self.certain[-1][0])
         return self.floor
 
     def below_floor(self) -> Position:
-        """The last record below the floor."""
+        """Return the position of the last record below the floor."""
         below = [position._replace(offset=len(batch) - 1) for position, batch in self.certain if position < self.floor]
         return below[-1] if below else ORIGIN
 
     def settle(self, found: list[Entry]) -> None:
-        """Compare with what a new owner replays from the floor on; what it found is certain from now on."""
+        """Check what a new owner replays from the floor. The batches that it found become certain."""
         batches: dict[Position, list[bytes]] = {}
         for position, record in found:
             batch = batches.setdefault(position._replace(offset=0), [])
@@ -415,14 +414,14 @@ class Reference:
 
 @dataclass(slots=True)
 class Flight:
-    """Appends of one writer, in flight at once, whose answers are told to a reference."""
+    """Runs one writer's concurrent appends and records their outcomes in a `Reference`."""
 
     reference: Reference
     writer: LogWriter
     next_sequence: int = 0
 
     async def append_all(self, batches: Sequence[tuple[bytes, ...]]) -> bool:
-        """Append them at once; False if the writer ended."""
+        """Append the batches concurrently. Return False if the writer failed."""
         answers = await asyncio.gather(*(self.writer.append(batch) for batch in batches), return_exceptions=True)
         healthy = True
         for batch, answer in zip(batches, answers, strict=True):

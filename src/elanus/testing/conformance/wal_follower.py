@@ -1,4 +1,4 @@
-"""What every `wal.log.SharedLog` promises to those who follow it; cases as in `conformance_log`."""
+"""The conformance suite for followers of a `wal.log.SharedLog`. Cases are run like those in `wal`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def _shared(harness: LogHarness) -> SharedLog:
 
 
 async def _take(follower: Follower, count: int) -> list[Entry]:
-    """The next so many records."""
+    """Read at least `count` more records."""
     found: list[Entry] = []
     while len(found) < count:
         found += [(position, bytes(record)) for position, record in await follower.next()]
@@ -85,7 +85,7 @@ async def a_follower_that_gave_up_waiting_misses_nothing(harness: LogHarness) ->
 
 
 async def the_end_is_not_reached_before_all_was_returned(harness: LogHarness) -> None:
-    """Large records take time to decode, and are not yet applied then."""
+    """Large records take time to decode, and are not yet applied meanwhile."""
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     follower = _shared(harness).follow(PCHANNEL, ORIGIN)
     for number in range(10):

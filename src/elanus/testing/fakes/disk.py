@@ -1,18 +1,18 @@
-"""A disk in memory that forgets what was not synced, tears, fills up and fails: the fake behind `runtime.Files`.
+"""An in-memory `Files` that simulates power loss, torn writes, a full disk and I/O errors.
 
-It passes the same suite as the real disk (`testing.conformance_files`), and models what a test must not be able to
-ignore:
-- Appended bytes are durable only after `sync` of the file. A power cut keeps any prefix of the rest, and may turn any
-  512-byte sector of what it keeps into zeros.
-- Names (created, linked, renamed, removed) are durable only after `sync_directory` of the folder. A power cut takes
-  each other change or leaves it, independently.
-- A failed sync loses its bytes for good: readers see them until the power cut, and later syncs say that all is well.
-- When the disk is full, an append leaves a prefix of its bytes behind.
-- A stick or a network share may have no hard links.
+It passes the same suite as the real disk (`conformance.files`), and models the failures that code must handle:
 
-Every call that changes something passes two points, before and after its effect, numbered from 0. A hook sees each and
-may raise: StorageError or DiskFullError at "before" fails the call, `PowerCut` at either ends this disk's life. Then
-`crash` gives the disk that the next process finds.
+- Appended bytes are durable only after `sync`. A power cut keeps an arbitrary prefix of the rest, and may zero any
+  512-byte sector of that.
+- Directory changes (create, link, rename, remove) are durable only after `sync_directory`. A power cut keeps or loses
+  each unsynced change independently.
+- A failed sync loses its bytes permanently: readers see them until the power cut, and later syncs succeed.
+- On a full disk, an append writes a prefix of its bytes.
+- USB drives and network shares may not support hard links.
+
+Every mutating call passes two fault points, before and after its effect, numbered from 0. A hook sees each and may
+raise: StorageError or DiskFullError at "before" fails the call, and `PowerCut` at either turns the disk off. `crash`
+then returns the disk that the next process finds.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ UNBOUNDED: Final = 1 << 60
 
 
 class PowerCut(BaseException):
-    """The machine lost power. Not an Exception: no code under test may catch it."""
+    """The machine lost power. Not an Exception, so that the code under test cannot catch it."""
 
 
 class Point(NamedTuple):
-    """A moment at which a hook may act."""
+    """A fault injection point."""
 
     number: int
     phase: str
-    """"before" or "after" the effect."""
+    """Either "before" or "after" the effect."""
     verb: str
     path: str
 
@@ -49,7 +49,7 @@ Hook = Callable[[Point], None]
 
 @dataclass(slots=True, eq=False)
 class _Content:
-    """The bytes of a file: what readers see, how much was synced, and which ranges a failed sync lost."""
+    """A file's visible bytes, its synced length, and the ranges lost by failed syncs."""
 
     data: bytearray = field(default_factory=bytearray)
     synced: int = 0
@@ -70,7 +70,7 @@ class _Content:
 
 @dataclass(slots=True, eq=False)
 class _Folder:
-    """Names of one folder: as seen, and as they would be found after a power cut."""
+    """A directory's entries: as currently visible, and as of the last sync."""
 
     seen: dict[str, _Content] = field(default_factory=dict)
     durable: dict[str, _Content] = field(default_factory=dict)
@@ -82,7 +82,7 @@ def _split(path: str) -> tuple[str, str]:
 
 
 class _AppendFile:
-    """`runtime.AppendFile` on the disk in memory."""
+    """An `AppendFile` on the in-memory disk."""
 
     __slots__ = ("_content", "_dead", "_disk", "_life", "_path")
 
@@ -119,7 +119,7 @@ class _AppendFile:
     @contextmanager
     def _alive(self) -> Iterator[None]:
         if self._dead or self._life != self._disk.life:
-            raise StorageError(f"{self._path}: the handle is closed or met an error before")
+            raise StorageError(f"{self._path}: the handle is closed or has failed earlier")
         try:
             yield
         except BaseException:
@@ -128,7 +128,7 @@ class _AppendFile:
 
 
 class _ReadFile:
-    """A file by its content, whatever becomes of its name."""
+    """An open file, which stays readable after it is renamed or removed."""
 
     def __init__(self, disk: ForgettingDisk, path: str) -> None:
         self._disk = disk
@@ -147,23 +147,23 @@ class _ReadFile:
 
 
 class ForgettingDisk:
-    """`runtime.Files` in memory. `hook` sees every point; `capacity_bytes` bounds the sum of all visible files."""
+    """An in-memory `Files`. `hook` sees every fault point; `capacity_bytes` limits the visible files' total size."""
 
     def __init__(self, *, hook: Hook | None = None, capacity_bytes: int = UNBOUNDED, hard_links: bool = True) -> None:
         self.hook = hook
         self.capacity_bytes = capacity_bytes
         self.hard_links = hard_links
         self.life = 0
-        """Counts `restart`s: handles of an earlier life are dead."""
+        """The number of restarts. Handles from earlier incarnations are invalid."""
         self.points = 0
-        """Points passed so far."""
+        """Fault points passed so far."""
         self.synced_points = 0
-        """Points passed so far in `sync` and `sync_directory`."""
+        """Fault points passed so far in `sync` and `sync_directory`."""
         self._folders: dict[str, _Folder] = {"/": _Folder()}
         self._off = False
 
     def crash(self, seed: int) -> ForgettingDisk:
-        """The disk as it is found after a power cut now, with choices drawn from `seed`. This disk is off after it."""
+        """Cut the power, and return the disk as the next process finds it. `seed` decides what survives."""
         self._off = True
         chance = random.Random(seed)
         found = ForgettingDisk(capacity_bytes=self.capacity_bytes, hard_links=self.hard_links)
@@ -180,16 +180,16 @@ class ForgettingDisk:
         return found
 
     def restart(self) -> None:
-        """The process died and its successor finds the disk as seen, unsynced bytes included; old handles are dead."""
+        """Simulate a process crash: unsynced bytes survive, but open handles become invalid."""
         self.life += 1
         self._off = False
 
     def damage(self, path: str, offset: int, flip: int = 0xFF) -> None:
-        """Flip bits of one durable byte, behind everybody's back."""
+        """Simulate corruption by flipping bits of one stored byte."""
         self.content(path).data[offset] ^= flip
 
     def cut(self, path: str, size: int) -> None:
-        """Shorten a file, behind everybody's back."""
+        """Simulate corruption by truncating a file."""
         content = self.content(path)
         del content.data[size:]
         content.synced = min(content.synced, size)
@@ -275,7 +275,7 @@ class ForgettingDisk:
 
     @contextmanager
     def locked(self, path: str) -> Iterator[None]:
-        """One thread uses this disk."""
+        """Do nothing, since only one thread uses this disk."""
         yield
 
     def free_bytes(self, path: str) -> int:
@@ -286,13 +286,13 @@ class ForgettingDisk:
 
     @contextmanager
     def call(self, verb: str, path: str) -> Iterator[None]:
-        """The two points around a call that changes something."""
+        """Pass the two fault points around a mutating call."""
         self._point("before", verb, path)
         yield
         self._point("after", verb, path)
 
     def take(self, content: _Content, data: bytes) -> None:
-        """Append what fits; DiskFullError if that is not all."""
+        """Append as much as fits. Raises DiskFullError if that is not everything."""
         room = self._room()
         content.data += data[:room]
         if room < len(data):
@@ -321,14 +321,14 @@ class ForgettingDisk:
         return self._folders[folder], name
 
     def content(self, path: str) -> _Content:
-        """What the name stands for; FileNotFoundError."""
+        """Return a file's content. Raises FileNotFoundError."""
         folder, name = self._folder_of(path)
         if name not in folder.seen:
             raise FileNotFoundError(path)
         return folder.seen[name]
 
     def _room(self) -> int:
-        """Bytes that still fit. Where there is no bound, nobody adds up what is there."""
+        """Return the free bytes. An unbounded disk skips summing its files."""
         if self.capacity_bytes >= UNBOUNDED:
             return UNBOUNDED
         contents = {id(one): one for folder in self._folders.values() for one in folder.seen.values()}

@@ -1,9 +1,9 @@
-"""A broker in memory that does all that brokers and their clients do to messages, short of losing what they promised.
+"""An in-memory message broker with every fault of real brokers and clients, except losing acknowledged messages.
 
-By chance a client sends the last few messages once more, in order, behind newer ones; an answer names the copy instead
-of the message, or no place at all, or comes late, or is lost; a message is lost, or arrives long after its sender was
-told so, and the client goes on with the next one. Offsets are not always consecutive. The broker may be away, for one
-process or for all: then clients wait, and after a time give up on what they sent.
+At random, a client resends its last few messages, in order, after newer ones. An acknowledgement may name the
+duplicate's offset or none, arrive late, or be lost. A message may be lost, or arrive long after its send has failed and
+the client has moved on. Offsets are not always consecutive. The broker may be unreachable for one process or for all;
+clients then wait, and eventually time out.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from elanus.wal.mq.client import Beginning, Offset
 MESSAGES_READ_MAX: Final = 16
 SENT_AGAIN_MAX: Final = 6
 LATE_DELAYS_MAX: Final = 40
-"""So many times the usual delay a message is late at most."""
+"""Maximum lateness of a message, as a multiple of the usual delay."""
 GIVE_UP_S: Final = 1.0
-"""A request to a broker that is away fails after this; real clients wait longer."""
+"""Timeout of a request to an unreachable broker; real clients wait longer."""
 AWAY_POLL_S: Final = 0.05
 
 
@@ -43,7 +43,7 @@ class StoredTopic:
     grown: asyncio.Event = field(default_factory=asyncio.Event)
 
     def store(self, message: bytes) -> Offset:
-        """Append."""
+        """Append a message and return its offset."""
         offset = self.next
         self.offsets.append(offset)
         self.messages.append(message)
@@ -54,7 +54,7 @@ class StoredTopic:
 
     @property
     def beginning(self) -> Offset:
-        """Of the first message."""
+        """The offset of the first message."""
         return self.offsets[0] if self.offsets else self.next
 
 
@@ -62,26 +62,26 @@ StoredTopics = dict[str, StoredTopic]
 
 
 def _unheard(_: str) -> None:
-    """Nobody counts misfortunes."""
+    """Ignore an injected fault."""
 
 
 @dataclass
 class Trouble:
-    """How often things go wrong for one process, as shares of its messages. May change at any time."""
+    """One process's fault rates, as fractions of its messages. They may change at any time."""
 
     copies: float = 0.0
-    """Sent again, or answered in an unusual way; every append succeeds."""
+    """Rate of duplicates and unusual acknowledgements; the append still succeeds."""
     losses: float = 0.0
-    """Appends that fail, whatever became of the message."""
+    """Rate of failed appends, whose message may or may not be stored."""
     delay_s: float = 0.0
     away: bool = False
-    """Nothing arrives, in either direction."""
+    """The broker is unreachable in both directions."""
     struck: Callable[[str], None] = _unheard
-    """Hears of each misfortune, by the name of the field above that it comes from."""
+    """Called for each injected fault, with the name of the field above that caused it."""
 
 
 class HostileBroker:
-    """`topic.Broker` as one process sees it."""
+    """One process's view of the broker. Implements `wal.mq.client.Broker`."""
 
     def __init__(self, runtime: Runtime, shared: StoredTopics, trouble: Trouble, message_bytes_max: int = KIB) -> None:
         self._runtime = runtime
@@ -91,7 +91,6 @@ class HostileBroker:
         self._topics: dict[str, HostileTopic] = {}
 
     async def topic(self, pchannel: str) -> HostileTopic:
-        """See Broker."""
         if pchannel not in self._topics:
             stored = self._shared.setdefault(pchannel, StoredTopic())
             self._topics[pchannel] = HostileTopic(
@@ -101,7 +100,7 @@ class HostileBroker:
 
 
 class HostileTopic:
-    """`topic.Topic` as one process sees it."""
+    """One process's view of a topic. Implements `wal.mq.client.Topic`."""
 
     def __init__(
         self, runtime: Runtime, name: str, stored: StoredTopic, trouble: Trouble, message_bytes_max: int = KIB
@@ -116,7 +115,6 @@ class HostileTopic:
         self._sending = False
 
     def append(self, message: bytes) -> asyncio.Future[Offset | None]:
-        """See Topic."""
         assert len(message) <= self.message_bytes_max, f"a message of {len(message)} bytes"
         answer: asyncio.Future[Offset | None] = asyncio.get_running_loop().create_future()
         self._waiting.append((message, answer))
@@ -126,16 +124,13 @@ class HostileTopic:
         return answer
 
     async def beginning(self) -> Beginning:
-        """See Topic."""
         await self._travel()
         return Beginning(self._stored.beginning, cut=self._stored.deleted is not None)
 
     def read(self, start: Offset) -> HostileReader:
-        """See Topic."""
         return HostileReader(self._runtime, self.name, self._stored, self._trouble, start)
 
     async def truncate(self, before: Offset) -> None:
-        """See Topic."""
         await self._travel()
         if self._strikes("losses", self._trouble.losses):
             raise StorageError(f"{self.name}: the request was lost")
@@ -145,7 +140,7 @@ class HostileTopic:
             del self._stored.offsets[:count], self._stored.messages[:count]
 
     async def _travel(self) -> None:
-        """StorageError when the broker stays away."""
+        """Simulate network delay. Raises StorageError if the broker stays unreachable."""
         clock = self._runtime.clock
         await clock.sleep(self._trouble.delay_s * self._runtime.random.uniform())
         gives_up_s = clock.monotonic_s() + GIVE_UP_S
@@ -176,9 +171,9 @@ class HostileTopic:
         self._sending = False
 
     def _store(self, message: bytes) -> Offset | None:
-        """Append it, perhaps more than once; what the answer will say."""
+        """Store the message, possibly with duplicates, and return the offset to acknowledge."""
         chance = self._runtime.random.below(5) if self._strikes("copies", self._trouble.copies) else -1
-        if chance == 0:  # a new run, as after a change of the serving broker
+        if chance == 0:  # a new run of offsets, as after a broker failover
             self._stored.next = Offset(self._stored.next.run + 1, 0)
         told: Offset | None = self._stored.store(message)
         self._sent.append(message)
@@ -197,7 +192,7 @@ class HostileTopic:
         self._tell_nothing(answer)
 
     def _arrive_late(self, message: bytes) -> None:
-        """Even if its sender has ended by then."""
+        """Store the message after a delay, even if its sender has exited by then."""
         delay_s = LATE_DELAYS_MAX * self._trouble.delay_s * self._runtime.random.uniform()
         asyncio.get_running_loop().call_later(delay_s, self._stored.store, message, context=contextvars.Context())
 
@@ -216,7 +211,7 @@ class HostileTopic:
 
 
 class HostileReader:
-    """`topic.TopicReader`."""
+    """Implements `wal.mq.client.TopicReader`."""
 
     def __init__(self, runtime: Runtime, name: str, stored: StoredTopic, trouble: Trouble, start: Offset) -> None:
         self._runtime = runtime
@@ -226,7 +221,6 @@ class HostileReader:
         self._next = start
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
-        """See TopicReader."""
         while True:
             await self._runtime.clock.sleep(AWAY_POLL_S if self._trouble.away else 0)
             if self._trouble.away:
@@ -243,4 +237,4 @@ class HostileReader:
             await self._stored.grown.wait()
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing: there are no resources to release."""

@@ -1,7 +1,7 @@
-"""An object store as a network shows it: slow, forgetful of replies, late, and twice.
+"""An object store with network faults: delays, lost replies, and late or duplicate requests.
 
-What it does to calls, by chance: a call waits; a put is executed and its reply lost; a put fails and is executed later,
-when nobody waits for it any more; a put is executed now and once more later; a read fails. Names are still taken once.
+At random, a call is delayed; a put succeeds but its reply is lost; a put fails but is executed later; a put is executed
+now and again later; or a read fails. Put-if-absent semantics still hold.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from elanus.objects.memory import MemoryObjectStore
 from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, buffers
 
 _Keys = list[str]
-"""Inside the class `list` is a verb."""
+"""An alias, because the `list` method shadows the builtin inside the class."""
 
 
 class FaultyObjectStore:
-    """`ObjectStore` of one process on a shared `MemoryObjectStore`; `trouble` is the share of calls that meet some."""
+    """One process's `ObjectStore` on a shared `MemoryObjectStore`. `trouble` is the fraction of faulty calls."""
 
     def __init__(self, runtime: Runtime, shared: MemoryObjectStore, trouble: float, delay_s: float = 0.02) -> None:
         self._runtime = runtime
@@ -24,10 +24,9 @@ class FaultyObjectStore:
         self._trouble = trouble
         self._delay_s = delay_s
         self.stopped = False
-        """No call is answered, and none executed, until this is False again."""
+        """While True, no call is executed or answered."""
 
     async def put(self, key: str, data: Content) -> None:
-        """See ObjectStore."""
         content = b"".join(buffers(data))
         await self._travel()
         chance = self._runtime.random.uniform()
@@ -54,36 +53,29 @@ class FaultyObjectStore:
         self._runtime.tasks.spawn(execute(), name=f"late put {key}")
 
     async def get(self, key: str) -> bytes:
-        """See ObjectStore."""
         await self._ask()
         return await self._shared.get(key)
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
-        """See ObjectStore."""
         await self._ask()
         return await self._shared.get_range(key, offset, length)
 
     async def list(self, prefix: str) -> _Keys:
-        """See ObjectStore."""
         await self._ask()
         return await self._shared.list(prefix)
 
     async def delete(self, key: str) -> None:
-        """See ObjectStore."""
         await self._ask()
         await self._shared.delete(key)
 
     async def stat(self, key: str) -> ObjectInfo | None:
-        """See ObjectStore."""
         await self._ask()
         return await self._shared.stat(key)
 
     async def map(self, key: str) -> memoryview:
-        """See ObjectStore."""
         return memoryview(await self.get(key))
 
     def local_path(self, key: str) -> str | None:
-        """See ObjectStore."""
         return self._shared.local_path(key)
 
     async def _ask(self) -> None:

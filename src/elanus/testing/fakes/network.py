@@ -1,7 +1,7 @@
-"""A network in memory: processes of one event loop that reach one another by address, with faults on demand.
+"""An in-memory network between simulated processes on one event loop, with partitions on demand.
 
-A call runs at the process that offers the role, by that process's tasks, so that killing it ends the call: the caller
-then learns that the reply is lost. A cut loses the replies of calls under way too.
+A call runs in the serving process's tasks, so killing that process ends the call and the caller gets a lost reply. A
+partition also loses the replies of in-flight calls.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Network:
-    """Who listens where, and which ways are cut."""
+    """The listening addresses and the current partitions."""
 
     def __init__(self) -> None:
         self.listening: dict[str, MemoryTransport] = {}
@@ -25,11 +25,11 @@ class Network:
         self._count = 0
 
     def transport(self, tasks: Tasks, name: str, *, codec: bool = True) -> MemoryTransport:
-        """The way of one process, which is called `name` in `cut`; with `codec` every value is encoded on the way."""
+        """Return the transport of process `name`. With `codec`, every value is serialized in transit."""
         return MemoryTransport(self, tasks, name, codec)
 
     def cut(self, one: str, other: str) -> None:
-        """Let nothing through between these processes until `mend`."""
+        """Partition these two processes until `mend`."""
         self._cuts.add(frozenset((one, other)))
 
     def mend(self, one: str, other: str) -> None:
@@ -37,15 +37,15 @@ class Network:
         self._cuts.discard(frozenset((one, other)))
 
     def vanish(self, name: str) -> None:
-        """The process of that name is gone: nobody listens at its addresses."""
+        """Remove a dead process's listening addresses."""
         self.listening = {address: one for address, one in self.listening.items() if one.name != name}
 
     def is_cut(self, one: str, other: str) -> bool:
-        """Whether the way between them is cut."""
+        """Return whether the two processes are partitioned."""
         return frozenset((one, other)) in self._cuts
 
     def listen(self, transport: MemoryTransport) -> str:
-        """A fresh address."""
+        """Register the transport at a new address, and return that."""
         self._count += 1
         address = f"memory://{transport.name}#{self._count}"
         self.listening[address] = transport
@@ -53,7 +53,7 @@ class Network:
 
 
 class MemoryTransport:
-    """`nodes.transport.Transport` on a `Network`."""
+    """A `Transport` on a `Network`."""
 
     def __init__(self, network: Network, tasks: Tasks, name: str, codec: bool) -> None:
         self.name = name
@@ -70,7 +70,7 @@ class MemoryTransport:
         return self._network.listen(self)
 
     def behind_codec(self, protocol: type[T]) -> T:
-        """The role that is offered here, as others see it."""
+        """Return the role served here, wrapped in the codec."""
         if protocol not in self._borders:
             self._borders[protocol] = through_codec(self.offered[protocol], protocol)
         return cast("T", self._borders[protocol])
@@ -99,7 +99,7 @@ class MemoryTransport:
         return there
 
     async def _run(self, there: MemoryTransport, method: RoleCall, work: Callable[[], Awaitable[Any]]) -> Any:
-        """Let the other process do it; what happened there, if word of it comes back."""
+        """Run the call in the remote process, and return its outcome unless the reply is lost."""
         outcomes: list[Any] = []
 
         async def do() -> None:
@@ -130,7 +130,7 @@ class MemoryTransport:
 
 
 class _Client:
-    """Calls by name."""
+    """An object whose methods are the given calls."""
 
     def __init__(self, calls: Mapping[str, Callable[..., Awaitable[Any]]]) -> None:
         for name, call in calls.items():

@@ -1,7 +1,7 @@
-"""Roles whose query nodes have less room on their disk than what they load takes.
+"""Roles whose query nodes have a disk cache smaller than their loaded data.
 
-What is left of a copy that its reader gave back is overwritten. On a real disk a mapping would only keep its room; here
-whoever still looks finds nothing, and the test that it is wrong.
+A file's buffer is zeroed when its last pin is released. On a real disk a stale mapping would merely hold on to space;
+here it yields zeros, so that the test fails.
 """
 
 from __future__ import annotations
@@ -14,24 +14,22 @@ from elanus.nodes.query.node import QueryNode
 from elanus.objects.cache import CachedObjectStore, CacheLimits
 
 CACHE_BYTES_MAX: Final = 12_000
-"""Room for about three segments of a few rows."""
+"""Enough for about three segments of a few rows."""
 
 
 class OverwritingCache(CachedObjectStore):
-    """See the module's head."""
+    """A cache that zeroes a file's buffer when its last pin is released."""
 
     lent: dict[str, list[bytearray]]
-    """By key, one for each borrower."""
+    """The buffers by key, with one entry per pin."""
 
     async def lend(self, file: FileRef) -> memoryview:
-        """See Lender."""
         data = await super().lend(file)
         copies = self.lent.setdefault(file.key, [])
         copies.append(copies[0] if copies else bytearray(data))
         return memoryview(copies[0]).toreadonly()
 
     def give_back(self, file: FileRef) -> None:
-        """See Lender."""
         super().give_back(file)
         copies = self.lent.get(file.key, [])
         copy = copies.pop() if copies else bytearray()
@@ -40,7 +38,7 @@ class OverwritingCache(CachedObjectStore):
 
 
 class CachingRoles(Roles):
-    """Objects stand behind a cache, as they do in a process of a real cluster."""
+    """Roles that read objects through a cache, as in a real cluster."""
 
     cache_bytes_max = CACHE_BYTES_MAX
 
@@ -49,7 +47,7 @@ class CachingRoles(Roles):
         self.caches: list[CachedObjectStore] = []
 
     def query(self) -> QueryNode:
-        """A query node, with a cache of its own."""
+        """Create a query node with its own cache."""
         context = self.context
         limits = CacheLimits(disk_bytes_max=self.cache_bytes_max, memory_bytes_max=0, memory_object_bytes_max=-1)
         cache = OverwritingCache(context.runtime, context.objects, f"/cache-{len(self.caches)}", limits)

@@ -1,8 +1,8 @@
-"""Virtual runtime for one test: time that jumps, seeded chance, compute that runs inline.
+"""A deterministic test runtime: virtual time, seeded randomness and inline compute.
 
-`run(main, seed=…)` runs a coroutine on an event loop whose clock stands still while anything can run and jumps to the
-next timer when nothing can. So sleeps are free, timeouts exact, and the same seed gives the same run. A loop with
-nothing to run and no timer is a deadlock and says so.
+`run(main, seed=…)` runs a coroutine on an event loop whose clock stands still while anything is runnable, and jumps to
+the next timer otherwise. So sleeps are free, timeouts are exact, and a seed reproduces a run. A loop with nothing
+runnable and no timer raises `Deadlock`.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from elanus.testing.fakes.disk import ForgettingDisk
 T = TypeVar("T")
 
 EPOCH_MS: Final = 1_750_000_000_000
-"""Wall time at which every virtual world begins."""
+"""The wall-clock time at which every virtual run starts."""
 _YIELDS_MAX: Final = 3
 
 
 class Deadlock(RuntimeError):
-    """Every task waits and no timer will wake any."""
+    """Every task is waiting, and no timer is set."""
 
 
 class _JumpingSelector(selectors.SelectSelector):
-    """Never blocks: reports how long the loop would have slept instead."""
+    """A selector that advances virtual time instead of blocking."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -37,7 +37,7 @@ class _JumpingSelector(selectors.SelectSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         if timeout is not None and timeout <= 0:
-            return []  # callbacks are ready; to ask the system at each of their turns costs as much as they do
+            return []  # callbacks are ready, and polling the OS on each iteration would double their cost
         ready = super().select(0)
         if not ready:
             if timeout is None:
@@ -58,7 +58,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class VirtualClock:
-    """`runtime.Clock` of the running virtual loop. `skew_ms` moves the wall clock only."""
+    """The `Clock` of the running virtual loop. `skew_ms` shifts only the wall clock."""
 
     def __init__(self) -> None:
         self.skew_ms = 0
@@ -74,7 +74,7 @@ class VirtualClock:
 
 
 class SeededRandom:
-    """`runtime.Random` from one integer."""
+    """A seeded implementation of the runtime's `Random`."""
 
     def __init__(self, seed: int) -> None:
         self._generator = random.Random(seed)
@@ -90,7 +90,7 @@ class SeededRandom:
 
 
 class InlineCompute:
-    """`runtime.Compute` on the loop itself. It gives way a drawn number of times, so that seeds reorder what races."""
+    """A `Compute` that runs on the event loop. It yields a random number of times, so that seeds reorder races."""
 
     def __init__(self, seed: int) -> None:
         self._generator = random.Random(seed)
@@ -111,7 +111,7 @@ class InlineCompute:
 
 
 class Failures:
-    """What died unexpectedly; `run` raises the first at its end."""
+    """Collects unexpected task failures; `run` raises the first one at its end."""
 
     def __init__(self) -> None:
         self.errors: list[tuple[str, BaseException]] = []
@@ -121,7 +121,7 @@ class Failures:
 
 
 def virtual_runtime(seed: int = 0, *, files: Files | None = None, on_failure: OnFailure | None = None) -> Runtime:
-    """Runtime for use inside `run`; the disk is a new ForgettingDisk unless one is given."""
+    """Create a runtime for use inside `run`. The disk defaults to a new `ForgettingDisk`."""
     return Runtime(
         clock=VirtualClock(),
         random=SeededRandom(seed),
@@ -132,13 +132,15 @@ def virtual_runtime(seed: int = 0, *, files: Files | None = None, on_failure: On
 
 
 def run(main: Callable[[Runtime], Awaitable[T]], seed: int = 0, *, files: Files | None = None) -> T:
-    """Run `main(runtime)` in virtual time. An unexpected failure of any spawned task is raised in the end, or at once
-    if everybody else waits for it in vain."""
+    """Run `main(runtime)` in virtual time.
+
+    A spawned task's unexpected failure is raised at the end, or as soon as it causes a deadlock.
+    """
     failures = Failures()
     results: list[T] = []
 
     async def outer() -> None:
-        # Not as the task's result: the runner has a task written out whenever it sets a handler of signals.
+        # Not the task's result, because the runner formats its task whenever it sets a signal handler.
         results.append(await main(virtual_runtime(seed, files=files, on_failure=failures)))
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:

@@ -1,8 +1,8 @@
-"""A whole cluster in one process for tests: each role a process of its own on one virtual loop, by `app.cluster`.
+"""An in-process test cluster: each role is a simulated process (`app.distributed.member`) on one virtual loop.
 
-What outlives the processes (catalog, objects, log) is in memory and shared; each process has tasks and chance of its
-own, a way to the others that can be cut, and a way to the catalog that can be cut. A process can be killed at any time,
-stopped, and joined by others.
+The durable state (catalog, objects, WAL) is in memory and shared. Each process has its own tasks and random numbers,
+and its links to other processes and to the meta store can be cut. Processes can be killed, stopped and added at any
+time.
 
     async def scenario(world: ClusterWorld) -> None:
         await world.proxy.create_collection(...)
@@ -48,7 +48,7 @@ CALM_S: Final = 3.0
 
 
 class ClusterOptions(StoreOptions, frozen=True, kw_only=True):
-    """How many processes of each role, and the settings of the same names."""
+    """The number of processes per role, and the settings of the same names."""
 
     codec: bool = True
     coordinators: int = 1
@@ -67,8 +67,10 @@ class ClusterOptions(StoreOptions, frozen=True, kw_only=True):
 
 
 class GatedMeta:
-    """A process's way to the catalog; shut, nothing passes and watches break off. What is committed while answers are
-    withheld is told when they are no longer."""
+    """A process's connection to the meta store, with fault injection.
+
+    While it is shut, calls fail and watches break. While replies are withheld, transactions commit but do not return.
+    """
 
     def __init__(self, store: MetaStore) -> None:
         self._store = store
@@ -78,23 +80,23 @@ class GatedMeta:
         self._loses = False
 
     def shut(self) -> None:
-        """Cut the way."""
+        """Cut the connection."""
         self._shut.set()
 
     def open(self) -> None:
-        """Undo it."""
+        """Restore the connection."""
         self._shut.clear()
 
     def withhold(self) -> None:
-        """Let changes through, and no answer to them."""
+        """Let transactions commit, but hold back their replies."""
         self._answers.clear()
 
     def answer(self) -> None:
-        """Undo it."""
+        """Deliver the withheld replies."""
         self._answers.set()
 
     def lose(self) -> None:
-        """Let the next change through, and its answer be lost."""
+        """Let the next write commit, but lose its reply."""
         self._loses = True
 
     def _check(self) -> None:
@@ -149,12 +151,12 @@ class GatedMeta:
         await self._store.revoke(lease)
 
     async def close(self) -> None:
-        """The store is shared: it stays open."""
+        """Do nothing: the shared store stays open."""
 
 
 @dataclass(slots=True)
 class Member:
-    """A process and what is its own."""
+    """A simulated process and its private resources."""
 
     name: str
     runtime: Runtime
@@ -165,7 +167,7 @@ class Member:
 
 
 class ClusterWorld:
-    """See the module's head. Processes are called `streaming 1`, `query 2`, `proxy 1` and so on."""
+    """An in-process cluster. Its processes are named `streaming 1`, `query 2`, `proxy 1` and so on."""
 
     def __init__(self, options: ClusterOptions, seed: int, make: MakeRoles) -> None:
         self.options = options
@@ -194,9 +196,9 @@ class ClusterWorld:
         seed = self._seed * 1000 + self._count
         return Runtime(self.clock, SeededRandom(seed), tasks, InlineCompute(seed), ForgettingDisk())
 
-    # --- life -------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------
     async def start(self) -> None:
-        """Every process of the options."""
+        """Start the processes in the options, and wait for a leader."""
         options = self.options
         counts = {"coordinator": options.coordinators, "streaming": options.streaming, "query": options.query}
         for role, count in {**counts, "data": options.data, "proxy": options.proxies}.items():
@@ -206,7 +208,7 @@ class ClusterWorld:
             await self.sleep(0.1)
 
     async def join(self, role: str) -> Member:
-        """One more process of the role."""
+        """Start another process of this role."""
         number = 1
         while f"{role} {number}" in self.members:
             number += 1
@@ -223,13 +225,13 @@ class ClusterWorld:
         return self.members[name]
 
     async def kill(self, name: str) -> None:
-        """End a process as SIGKILL does; its lease goes on till its end."""
+        """Kill a process as SIGKILL does; its lease remains until it expires."""
         member = self.members.pop(name)
         self.network.vanish(name)
         await member.tasks.cancel_all()
 
     async def leave(self, name: str, patience_s: float = 60.0) -> None:
-        """End a process as SIGTERM does: it hands over what it holds and goes."""
+        """Stop a process as SIGTERM does: it drains and then leaves."""
         member = self.members[name]
         assert await member.process.drain(patience_s), f"{name} could not hand over all it holds"
         await member.process.stop()
@@ -237,14 +239,14 @@ class ClusterWorld:
         del self.members[name]
 
     async def stop(self) -> None:
-        """End everything."""
+        """Kill all processes and close the stores."""
         for name in sorted(self.members):
             await self.kill(name)
         await self.meta.close()
         await self.tasks.cancel_all()
 
     def cut(self, name: str, *others: str) -> None:
-        """Cut a process from these others; one of them may be `meta`."""
+        """Partition a process from these others, which may include `meta`."""
         for other in others:
             if other == "meta":
                 self.members[name].meta.shut()
@@ -262,23 +264,23 @@ class ClusterWorld:
     # --- for scenarios ----------------------------------------------------------------------------------------------
     @property
     def running(self) -> bool:
-        """Whether there is a proxy to ask."""
+        """Whether a proxy is running."""
         return any(member.process.proxy is not None for member in self.members.values())
 
     @property
     def proxy(self) -> Frontend:
-        """What clients talk to: the first proxy."""
+        """The first proxy."""
         return next(member.process.proxy for member in self.members.values() if member.process.proxy is not None)
 
     @property
     def has_leader(self) -> bool:
-        """Whether a coordinator leads, with all it starts with done."""
+        """Whether a coordinator is the leader and has finished starting."""
         found = [one.process.coordinator for one in self.members.values() if one.process.coordinator is not None]
         return any(one.is_started for one in found)
 
     @property
     def active(self) -> str:
-        """Name of the coordinator that leads."""
+        """The name of the leading coordinator."""
         for name, member in self.members.items():
             role = member.process.coordinator
             if role is not None and role.is_started:
@@ -286,14 +288,14 @@ class ClusterWorld:
         raise AssertionError("no coordinator leads")
 
     def owner(self, pchannel: str) -> str:
-        """Name of the process that takes writes for the channel."""
+        """Return the name of the process that accepts writes for the channel."""
         for name, member in self.members.items():
             if member.process.streaming is not None and member.process.streaming.is_open(pchannel):
                 return name
-        raise AssertionError(f"nobody owns {pchannel}")
+        raise AssertionError(f"{pchannel} has no owner")
 
     def holders(self) -> dict[str, set[int]]:
-        """Segments held by each query node."""
+        """Return the segments that each query node holds."""
         return {
             name: set(member.process.query.held)
             for name, member in self.members.items()
@@ -301,17 +303,17 @@ class ClusterWorld:
         }
 
     async def sleep(self, seconds: float) -> None:
-        """By the world's clock."""
+        """Sleep in virtual time."""
         await self.clock.sleep(seconds)
 
     @property
     def process(self) -> Whole:
-        """The cluster as `testing.invariants` sees a process."""
+        """The cluster presented as a single process, for `testing.invariants`."""
         return Whole(self)
 
 
 class Whole:
-    """The roles of all processes as one: reads go to owners."""
+    """Presents the roles of all processes as one, routing reads to the shards' owners."""
 
     def __init__(self, world: ClusterWorld) -> None:
         self._world = world
@@ -323,7 +325,7 @@ class Whole:
 
     @property
     def leader(self) -> Leader:
-        """What leads now."""
+        """The current leader's state."""
         return cast("Any", self._world.members[self._world.active].process.coordinator).leader  # type: ignore[no-any-return]
 
     def _owner(self, vchannel: str) -> StreamingNode:
@@ -331,11 +333,11 @@ class Whole:
         return cast("StreamingNode", self._world.members[name].process.streaming)
 
     async def query(self, read: ShardRead) -> Found:
-        """At the shard's owner."""
+        """Query the shard's owner."""
         return await self._owner(read.vchannel).query(read)
 
     async def status(self, vchannel: str) -> ShardStatus:
-        """Of the shard's owner."""
+        """Return the shard's status from its owner."""
         return await self._owner(vchannel).status(vchannel)
 
 
@@ -350,7 +352,7 @@ def play_cluster(
     make: MakeRoles = Roles,
     check: Callable[[Any], Awaitable[None]] | None = None,
 ) -> None:
-    """Run a scenario in virtual time on a new cluster, then `check`; a task that dies unexpectedly fails it."""
+    """Run a scenario on a new cluster in virtual time, then `check`. An unexpected task failure fails the test."""
 
     async def main() -> None:
         world = ClusterWorld(options or ClusterOptions(), seed, make)

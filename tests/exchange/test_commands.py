@@ -79,11 +79,11 @@ def test_bad_rows(
     assert "Rating is text, not numbers: line 4 has 'great'" in proposed
     schema.write_text(proposed.replace('rating = {type = "VARCHAR"', 'rating = {type = "DOUBLE"'))
     command = ("import", str(films), "--to", server.uri, "--schema", str(schema), "--yes")
-    assert "line 4, column Rating: this is no Double: 'great'" in fails(capsys, *command)
+    assert "line 4, column Rating: not a valid Double: 'great'" in fails(capsys, *command)
     assert not client.has_collection("bad")
     assert "2 rows are in bad" in run(capsys, *command, "--skip-bad", str(bad))[1]
     assert bad.read_text("utf-8-sig").startswith(
-        f"\"{films}, line 4, column Rating: this is no Double: 'great'\",3,Ran,"
+        f"\"{films}, line 4, column Rating: not a valid Double: 'great'\",3,Ran,"
     )
 
 

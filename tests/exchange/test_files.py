@@ -169,7 +169,7 @@ def test_bad_rows_have_a_line_and_a_column(tmp_path: Path) -> None:
     assert batch["id"].to_pylist() == [1, 4]
     assert [str(fault) for fault in faults] == [
         f"{path}, line 4: the row has 2 values, and the header 3",
-        f"{path}, line 6, column year: this is no Int8: 'z'",
+        f"{path}, line 6, column year: not a valid Int8: 'z'",
     ]
     assert faults[1].cells == ("3", "y", "z")
     with pytest.raises(UnreadableError, match=r"line 3.*A quote"):
@@ -186,7 +186,7 @@ def test_vectors_documents_and_keys(tmp_path: Path) -> None:
     proposal, _, _ = taken(twice)
     assert (proposal.key[0], proposal.key[1].auto, proposal.words) == ("id_", True, "text")
     assert taken(twice, embed="text")[0].embed == "text"
-    with pytest.raises(ProposalError, match="there are text"):
+    with pytest.raises(ProposalError, match="text columns: text"):
         taken(twice, embed="id")
 
 

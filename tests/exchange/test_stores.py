@@ -33,7 +33,7 @@ def test_a_whole_collection(client: MilvusClient) -> None:
     assert elanus.read(client, "copy").read_all().equals(elanus.read(client, "whole").read_all())
     assert elanus.read(client, "copy", partitions=["other"]).read_all().num_rows == 30
     assert client.describe_index("copy", "vector")["M"] == "9"
-    with pytest.raises(CopyError, match="there is a collection copy already"):
+    with pytest.raises(CopyError, match="collection copy already exists"):
         copy_collection(client, client, "whole", "copy", told.append)
     client.release_collection("whole")
     client.drop_index("whole", "vector")

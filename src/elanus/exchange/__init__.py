@@ -1,6 +1,6 @@
-"""Data in and out on the client's side: tables of any library, and files as people have them, to and from a server.
+"""Client-side import and export: moves dataframes and files to and from a server.
 
-It runs in the user's process and knows the server by Milvus's messages alone, so that any server will do.
+It runs in the user's process and uses only Milvus's protocol, so it works with any Milvus server.
 """
 
 from elanus.exchange.reading import read

@@ -1,4 +1,4 @@
-"""Tables of any library into batches of Arrow's columns, in pieces of a wanted size."""
+"""Converts tables from any dataframe library into Arrow record batches of a target size."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 
 
 def batches_of(table: Any, schema: CollectionSchema) -> Iterator[pa.RecordBatch]:
-    """The table's rows. TypeError names what it may be."""
+    """Yield the table's rows as record batches. Raises TypeError for an unsupported kind of table."""
     pandas = sys.modules.get("pandas")
     if isinstance(table, pa.RecordBatch):
         yield table
@@ -27,20 +27,20 @@ def batches_of(table: Any, schema: CollectionSchema) -> Iterator[pa.RecordBatch]
         yield from pa.RecordBatchReader.from_stream(table)
     elif hasattr(table, "__arrow_c_array__"):
         yield pa.record_batch(table)
-    elif hasattr(table, "to_reader"):  # a scanner of a data set
+    elif hasattr(table, "to_reader"):  # an Arrow dataset scanner
         yield from table.to_reader()
     elif isinstance(table, Iterable) and not isinstance(table, list | tuple | str | bytes):
         for part in table:
             yield from batches_of(part, schema)
     else:
         raise TypeError(
-            f"a table is wanted, not {type(table).__name__}: a DataFrame, a table or reader of Arrow, a dictionary of "
-            "columns, or an iterator of such. Rows go to client.insert"
+            f"expected a table, not {type(table).__name__}: a DataFrame, an Arrow table or reader, a "
+            "dictionary of columns, or an iterator of those. Rows go to client.insert"
         )
 
 
 def _array(values: Any) -> pa.Array:
-    """A column; a matrix has a vector in each row."""
+    """Convert a column to Arrow. A matrix becomes one vector per row."""
     if isinstance(values, np.ndarray) and values.ndim == 2:
         return pa.FixedSizeListArray.from_arrays(
             pa.array(np.ascontiguousarray(values).reshape(-1)), max(1, values.shape[1])
@@ -51,7 +51,10 @@ def _array(values: Any) -> pa.Array:
 
 
 def _from_pandas(frame: Any, schema: CollectionSchema) -> pa.Table:
-    """With its index where that has a name. Dictionaries become JSON: Arrow would give each of them the keys of all."""
+    """Convert a DataFrame, including a named index.
+
+    Dictionaries become JSON, because Arrow would give each one the union of all keys.
+    """
     if any(name is not None for name in frame.index.names):
         frame = frame.reset_index()
     objects = {
@@ -73,7 +76,7 @@ def _from_pandas(frame: Any, schema: CollectionSchema) -> pa.Table:
 
 
 def pieces_of(batches: Iterable[pa.RecordBatch], *, bytes_wanted: int, rows_max: int) -> Iterator[pa.RecordBatch]:
-    """The same rows in pieces of about that size: large batches are cut, small ones of one shape put together."""
+    """Rebatch to about the target size: split large batches, and merge small ones with the same schema."""
     held: list[pa.RecordBatch] = []
     held_bytes = held_rows = 0
     for batch in batches:

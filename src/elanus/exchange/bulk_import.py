@@ -1,7 +1,7 @@
-"""Many rows into a collection of a store on this machine: its server takes them from files, by import jobs.
+"""Bulk loading into a store on this machine: writes files that its server ingests with import jobs.
 
-Rows that are sent are written to the disk three times and more: to the log, to segments, and again as these are merged.
-An import makes segments at once. The files are Arrow's, which the server maps and uses as they are.
+Inserted rows are written to disk at least three times: to the WAL, to segments, and again by compaction. An import
+creates segments directly. The files are Arrow IPC, which the server maps without conversion.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from elanus.wire.convert.imports import STATES
 from elanus.wire.proto.messages import messages
 
 FOLDER: Final = "handed-over"
-"""Among the store's objects. All that is in it is ours."""
+"""Staging directory in the object store. This module owns everything in it."""
 FILE_BYTES: Final = 4 * GIB
-"""After so many a file ends, and is taken in before the next one is written."""
+"""Size at which a file is closed and imported before the next one is written."""
 LOOK_S: Final = 0.05
 LOOK_S_MAX: Final = 1.0
 
@@ -35,9 +35,11 @@ LOOK_S_MAX: Final = 1.0
 def hand_over(
     client: Any, objects: str, collection: str, batches: Iterable[pa.RecordBatch], progress: Callable[[int], None]
 ) -> int:
-    """Bring all rows into the collection; how many there are. `objects`: the folder with the store's objects.
-    `progress` is told a number of rows: those that are written down count half. ElanusError, in the server's words
-    where it finds something wrong."""
+    """Import all rows into the collection and return their number. `objects` is the object store's directory.
+
+    `progress` receives a row count in which rows that are staged but not yet imported count half. Raises ElanusError,
+    with the server's message if it rejects the data.
+    """
     server, written, taken_in = MilvusServer(client), 0, 0
 
     def counted() -> Iterator[pa.RecordBatch]:
@@ -57,7 +59,7 @@ def hand_over(
                 for percent in _taken_in(server, collection, name):
                     progress((written + taken_in + count * percent // 100) // 2)
             except Exception as error:
-                if not hasattr(error, "message"):  # those of pymilvus have one, as ours do
+                if not hasattr(error, "message"):  # pymilvus and Elanus errors both have one
                     raise
                 there = f" ({taken_in:,} rows before them are written)" if taken_in else ""
                 raise ElanusError(error.message.replace(name, "the table") + there) from error
@@ -70,8 +72,10 @@ def hand_over(
 
 @contextmanager
 def shared_folder(path: str) -> Iterator[None]:
-    """Have the folder while files are in it. Those that are left there by somebody who was killed go first: everybody
-    holds a lock that ends with the process, and who gets it alone is the only one."""
+    """Hold a shared lock on the staging directory, first deleting files left by killed processes.
+
+    Every user holds a lock that ends with its process, so getting an exclusive lock proves that there is no other user.
+    """
     os.makedirs(path, exist_ok=True)
     descriptor = os.open(path, os.O_RDONLY)
     try:
@@ -86,8 +90,10 @@ def shared_folder(path: str) -> Iterator[None]:
 
 
 def _write(path: str, first: pa.RecordBatch, others: Iterator[pa.RecordBatch]) -> tuple[int, pa.RecordBatch | None]:
-    """A file of this batch and those after it that have the same types, as many as it may hold: how many rows these
-    are, and the next batch."""
+    """Write batches with the schema of `first` to one file, up to `FILE_BYTES`.
+
+    Return the number of rows written and the first batch that was not.
+    """
     count, batch = 0, first
     with pa.OSFile(path, "wb") as file, pa.ipc.new_file(file, first.schema) as writer:
         while True:
@@ -99,12 +105,12 @@ def _write(path: str, first: pa.RecordBatch, others: Iterator[pa.RecordBatch]) -
 
 
 def alike(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    """With the types of the batch before, as far as these hold the same values: each change of types is a file more."""
+    """Cast each batch to the previous batch's types if that is lossless, since a schema change starts a new file."""
     known: pa.Schema | None = None
     for given in batches:
         batch = given
         if known is not None and given.schema != known and all(map(_may_hold, known.types, given.schema.types)):
-            with suppress(pa.ArrowException):  # a whole number that no float is equal to
+            with suppress(pa.ArrowException):  # an integer with no exact float
                 batch = given.cast(known)
         known = batch.schema
         yield batch
@@ -118,7 +124,7 @@ def _may_hold(known: pa.DataType, given: pa.DataType) -> bool:
 
 
 def _taken_in(server: MilvusServer, collection: str, name: str) -> Iterator[int]:
-    """Have the server import a file; how much of it is done, in percent, until all is."""
+    """Start an import of the file and yield its progress in percent until it completes."""
     options = key_values({WAIT_FOR_INDEX: "false"})
     request = messages().ImportRequest(collection_name=collection, files=[name], options=options)
     reply = server.call("Import", request.SerializeToString(), is_repeatable=False)

@@ -1,8 +1,7 @@
-"""Calls of a Milvus server over the connection of a pymilvus client, as bytes: columns go in and out without becoming
-rows of Python objects.
+"""Raw calls to a Milvus server over a pymilvus client's connection, so that columns never become Python rows.
 
-What is used of pymilvus beside its public classes stands here: the channel that a client has opened, which adds its
-user, its database and, for a client of `elanus.connect`, the search for a living helper.
+This module holds all uses of pymilvus's private API: the client's channel, which adds its credentials and database and,
+for a client from `elanus.connect`, finds a live embedded server.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ PAUSE_S: Final = 0.01
 PAUSE_S_MAX: Final = 3.0
 _RATE_LIMIT: Final = 8
 _NEVER_SENT: Final = "failed to connect to all addresses"
-"""gRPC's words when no connection could be made, so that nothing can have happened."""
+"""gRPC's message when no connection could be made, which proves that the request was not sent."""
 _STATUS: Final = 1
 
 _connection_of = methodcaller("_get_connection")
@@ -36,16 +35,18 @@ _channel_of = attrgetter("_final_channel")
 
 
 class MilvusServer:
-    """The server of one client."""
+    """The server that a pymilvus client is connected to."""
 
     def __init__(self, client: Any) -> None:
         if not hasattr(client, "_get_connection") or inspect.iscoroutinefunction(getattr(client, "insert", None)):
-            raise TypeError(f"a pymilvus.MilvusClient is wanted, not {type(client).__name__}")
+            raise TypeError(f"expected a pymilvus.MilvusClient, not {type(client).__name__}")
         self._client = client
 
     def call(self, method: str, request: bytes, *, is_repeatable: bool = True) -> bytes:
-        """The reply, whose status says success. MilvusException. Calls that were turned away are made again; one whose
-        outcome is unknown only if it `is_repeatable`."""
+        """Make a call and return its successful reply. Raises MilvusException on failure.
+
+        Rate-limited and unsent calls are retried. A call with an unknown outcome is retried only if it `is_repeatable`.
+        """
         import grpc
 
         pause_s = PAUSE_S
@@ -69,16 +70,16 @@ class MilvusServer:
         raise AssertionError("the last attempt returns or raises")
 
     def _invoke(self, method: str, request: bytes) -> Any:
-        # Asked for each time: pymilvus opens another channel where a server has moved.
+        # Look up the channel each time: pymilvus opens a new one if the server has moved.
         call = _channel_of(_connection_of(self._client)).unary_unary(f"/{SERVICE}/{method}")
         return call(request, metadata=self._metadata())
 
     def _metadata(self) -> Any:
-        """The database, where this pymilvus sends it with each call and not by its channel."""
+        """Return the call metadata with the database, for pymilvus versions that send it per call."""
         return _context_of(self._client).to_grpc_metadata() if hasattr(self._client, "_generate_call_context") else None
 
     def describe(self, collection: str) -> tuple[CollectionSchema, int]:
-        """The schema, with its dynamic field, and the collection's id."""
+        """Return the collection's schema, including its dynamic field, and its id."""
         request = messages().DescribeCollectionRequest(collection_name=collection)
         reply = messages().DescribeCollectionResponse.FromString(
             self.call("DescribeCollection", request.SerializeToString())
@@ -90,24 +91,24 @@ class MilvusServer:
         return schema, int(reply.collectionID)
 
     def remember_write(self, collection: str, timestamp: int) -> None:
-        """Let reads of this client at the level Session see it."""
+        """Record a write timestamp so that the client's Session-level reads see the write."""
         from pymilvus.client import ts_utils
 
         database = _context_of(self._client).get_db_name() if hasattr(self._client, "_generate_call_context") else ""
         told = (collection, timestamp, _connection_of(self._client).server_address, database)
-        # Earlier versions know one server and one database.
+        # Older pymilvus versions take no server address or database.
         ts_utils.update_collection_ts(*told[: len(inspect.signature(ts_utils.update_collection_ts).parameters)])
 
 
 class ServerRefusal(msgspec.Struct, frozen=True):
-    """What a server says that does not do what it was asked."""
+    """The error code and reason of a failed call."""
 
     code: int
     reason: str
 
 
 def refusal_in(reply: bytes) -> ServerRefusal | None:
-    """The status of any reply, which is its first field; None for success."""
+    """Return the error in a reply's status, which is its field 1, or None on success."""
     found = reader.first(reply, 0, len(reply), _STATUS)
     if not found or found[-1].number != _STATUS:
         return None
@@ -117,12 +118,12 @@ def refusal_in(reply: bytes) -> ServerRefusal | None:
 
 
 def refuse(code: int, reason: str) -> NoReturn:
-    """Raise what pymilvus raises."""
+    """Raise a MilvusException, as pymilvus would."""
     import pymilvus
 
     raise pymilvus.MilvusException(code=code, message=reason)
 
 
 def key_values(pairs: Mapping[str, object]) -> list[Any]:
-    """Parameters of a request."""
+    """Convert request parameters to `KeyValuePair` messages."""
     return [messages().KeyValuePair(key=key, value=str(value)) for key, value in pairs.items()]

@@ -1,5 +1,4 @@
-"""Pieces of a file as batches for `write`: each column becomes what its field takes, and rows that hold anything else
-are told by line and column."""
+"""Coerces chunks of a file to the field types, as batches for `write`. Reports invalid rows by line and column."""
 
 from __future__ import annotations
 
@@ -26,14 +25,14 @@ _BYTES_MAX: Final = {DataType.JSON: JSON_BYTES_MAX, DataType.TEXT: TEXT_BYTES_MA
 
 
 class Fitted(NamedTuple):
-    """The rows that can be written, and those that cannot."""
+    """The valid rows of a chunk, and the errors of the invalid ones."""
 
     batch: pa.RecordBatch
     faults: tuple[RowFault, ...]
 
 
 def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: bool = False) -> Fitted:
-    """The fields of the proposal for these rows of a `TableSource`."""
+    """Convert a chunk of a `TableSource` to the proposal's fields."""
     rows = len(piece.lines)
     is_right = np.ones(rows, np.bool_)
     columns: dict[str, pa.Array] = {}
@@ -55,12 +54,12 @@ def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: 
         elif is_text:
             given = convert(field.data_type, array, proposal.spelling)
         elif field.undeclared and field.data_type is DataType.TIMESTAMPTZ:
-            given = _right(array)  # a text stays one, whatever time it names
+            given = _right(array)  # keep strings, even if they look like timestamps
         else:
             given = _typed(field, array, proposal.spelling)
         problems = _problems(field, array, given, needs_text=name == proposal.embed)
         if name == DYNAMIC_FIELD_NAME:
-            problems = (*problems, (~_are_objects(given.values), "this is no object"))
+            problems = (*problems, (~_are_objects(given.values), "not a JSON object"))
         is_plain_text = field.data_type.is_string and not field.nullable
         columns[name] = pc.fill_null(given.values, "") if is_plain_text else given.values
         for is_wrong, problem in problems:
@@ -73,7 +72,7 @@ def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: 
 
 
 def _with_undeclared(batch: pa.RecordBatch, proposal: Proposal) -> pa.RecordBatch:
-    """The columns without a field as the objects of the dynamic one, which have no key for what is absent."""
+    """Pack the undeclared columns into the dynamic field's JSON objects, omitting nulls."""
     fields = {name: field for name, field in proposal.fields.items() if field.undeclared}
     if not fields:
         return batch
@@ -104,14 +103,14 @@ def _fault(file: str, piece: Piece, column: str, place: int, problem: str) -> Ro
 def _problems(
     field: FieldProposal, array: pa.Array, given: Converted, *, needs_text: bool
 ) -> Sequence[tuple[Mask, str]]:
-    """Rows at fault, by what is wrong with them."""
+    """Return a (mask of invalid rows, message) pair for each check."""
     kind, values = field.data_type, given.values
     is_absent = np.asarray(values.is_null()) & given.is_right
-    found: list[tuple[Mask, str]] = [(~given.is_right, f"this is no {kind.label}")]
+    found: list[tuple[Mask, str]] = [(~given.is_right, f"not a valid {kind.label}")]
     if needs_text:
         found.append((is_absent, "there is no text to embed"))
     elif not field.nullable and (field.key or not kind.is_string):
-        found.append((is_absent, "there is no value"))
+        found.append((is_absent, "a value is required"))
     if pa.types.is_null(values.type):
         return found
     if kind.is_string or kind is DataType.JSON:
@@ -125,7 +124,7 @@ def _problems(
         found.append((_is(pc.greater, lengths, field.max_capacity), f"more than {field.max_capacity} values"))
     elif kind.is_vector and kind is not DataType.SPARSE_FLOAT_VECTOR and _is_list(values.type):
         width = field.dim // 8 if kind is DataType.BINARY_VECTOR else field.dim
-        found.append((_is(pc.not_equal, pc.list_value_length(values), width), f"a vector here has {width} numbers"))
+        found.append((_is(pc.not_equal, pc.list_value_length(values), width), f"expected a vector of {width} numbers"))
     return found
 
 
@@ -138,9 +137,9 @@ def _is_list(kind: pa.DataType) -> bool:
 
 
 def _typed(field: FieldProposal, array: pa.Array, spelling: Spelling) -> Converted:
-    """A column that knows its type, for a field that may want another."""
+    """Convert a typed column to the field's type."""
     kind = field.data_type
-    if pa.types.is_large_binary(array.type):  # documents
+    if pa.types.is_large_binary(array.type):  # JSON documents
         array = array.cast(pa.large_string())
     is_text = pa.types.is_large_string(array.type)
     if pa.types.is_null(array.type):
@@ -162,8 +161,11 @@ def _right(array: pa.Array) -> Converted:
 
 
 def _documents(array: pa.Array, *, is_text: bool, is_json: bool) -> Converted:
-    """The values as texts of JSON. Most files have no type for it: a text there that is JSON stays as it is. One that
-    is none becomes a string, unless somebody typed it."""
+    """Convert values to JSON texts.
+
+    Most formats have no JSON type, so a string that is valid JSON is used as it is. Any other string becomes a JSON
+    string, except in a text file, where it is an error.
+    """
     if is_text:
         return documents(array, is_any=True)
     if pa.types.is_large_binary(array.type):

@@ -1,12 +1,12 @@
-"""Columns as a server sends them, as Arrow's own types: what other libraries understand, and what `write` takes back.
+"""Converts a server's result columns to standard Arrow types, which other libraries and `write` accept.
 
 | field | Arrow |
 |---|---|
-| numbers, truths, texts, arrays | the same |
-| JSON, the dynamic field | text |
+| numbers, booleans, strings, arrays | the corresponding type |
+| JSON, the dynamic field | string |
 | TIMESTAMPTZ | a timestamp in UTC |
-| GEOMETRY | text (WKT) |
-| dense vectors | a fixed-size list of numbers; BFLOAT16 as float32, which holds them exactly |
+| GEOMETRY | string (WKT) |
+| dense vectors | a fixed-size list of numbers; BFLOAT16 as float32, which holds it exactly |
 | sparse vectors | a struct of two lists, `indices` and `values` |
 | arrays of structs | a list of structs |
 """
@@ -31,7 +31,7 @@ from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, stored_times
 
 
 def arrow_schema(fields: Sequence[FieldSchema]) -> pa.Schema:
-    """Of the batches that these fields give; the parts of a struct array are one column."""
+    """Return the Arrow schema for these fields. The sub-fields of a struct array form one column."""
     types = {field.name: _type_of(field) for field in fields if not field.struct_name}
     for struct in dict.fromkeys(field.struct_name for field in fields if field.struct_name):
         parts = [(one.part_name, _type_of(one).value_type) for one in fields if one.struct_name == struct]
@@ -40,7 +40,7 @@ def arrow_schema(fields: Sequence[FieldSchema]) -> pa.Schema:
 
 
 def record_batch(fields: Sequence[FieldSchema], sent: Sequence[IncomingField]) -> pa.RecordBatch:
-    """The columns of a reply that these fields ask for."""
+    """Convert these fields of a reply to a record batch."""
     by_name = {one.name: one.column for one in sent}
     arrays = {field.name: _array(field, by_name[field.name]) for field in fields if not field.struct_name}
     schema = arrow_schema(fields)
@@ -106,6 +106,6 @@ def _vector_lists(field: FieldSchema, values: pa.Array) -> pa.Array:
 
 
 def _cut(values: pa.Array) -> tuple[Any, memoryview]:
-    """Where the rows of a column of bytes begin and end, and all their bytes."""
+    """Return the zero-based row offsets of a binary column, and its data."""
     offsets = np.frombuffer(values.buffers()[1], "<i8")[values.offset : values.offset + len(values) + 1]
     return offsets - offsets[0], memoryview(values.buffers()[2] or b"")[offsets[0] : offsets[-1]]

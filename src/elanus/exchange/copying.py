@@ -1,5 +1,7 @@
-"""Whole collections from one Milvus server to another: schema, partitions, rows and indexes. A store of milvus-lite is
-served by its own package, and so is a server like any other."""
+"""Copies a collection from one Milvus server to another: schema, partitions, rows and indexes.
+
+A milvus-lite store is served by its own package and so counts as a server.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +21,17 @@ _NOT_LOADED: Final = "NotLoad"
 
 
 class CopyError(ElanusError):
-    """A collection that cannot be copied."""
+    """The collection cannot be copied."""
 
 
 def copy_collection(source: Any, target: Any, name: str, new_name: str, progress: Callable[[int], None]) -> int:
-    """Copy all rows, as each partition is when its turn comes; their number. Both are clients of pymilvus. Keys stay as
-    they are; what functions compute is computed anew."""
+    """Copy a collection between two pymilvus clients and return the row count.
+
+    Each partition is read as of the time that its copy starts. Primary keys are preserved, and function outputs are
+    recomputed.
+    """
     if target.has_collection(new_name):
-        raise CopyError(f"there is a collection {new_name} already: drop it, or name another one with --into")
+        raise CopyError(f"collection {new_name} already exists: drop it, or name another one with --into")
     old, new = MilvusServer(source), MilvusServer(target)
     schema, _ = old.describe(name)
     count = 0
@@ -46,7 +51,7 @@ def copy_collection(source: Any, target: Any, name: str, new_name: str, progress
 
 @contextmanager
 def _loaded(source: Any, name: str) -> Iterator[None]:
-    """Have the collection loaded, and afterwards as it was."""
+    """Load the collection if needed, and restore its load state afterwards."""
     if source.get_load_state(name)["state"].name != _NOT_LOADED:
         yield
         return
@@ -76,7 +81,7 @@ def _create(old: MilvusServer, new: MilvusServer, name: str, new_name: str, sche
 
 
 def _partitions(source: Any, schema: CollectionSchema, name: str) -> Sequence[str]:
-    """Those whose rows are copied one after another; one empty name where a key decides."""
+    """Return the partitions to copy in turn, or one empty name if a partition key routes the rows."""
     return ("",) if schema.partition_key is not None else tuple(source.list_partitions(name))
 
 

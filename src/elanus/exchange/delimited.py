@@ -1,4 +1,4 @@
-"""Text files of rows: which encoding they are in, what separates their values, and the line of each row."""
+"""Reads delimited text files (CSV, TSV): detects the encoding and separator, and tracks each row's line number."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from elanus.base.limits import MIB
 from elanus.exchange.table_detection import SAMPLE_ROWS, Block
 
 VALUE_BYTES_MAX: Final = 16 * MIB
-"""A quote that nobody closed would else take the rest of the file for one value."""
+"""Size limit of a value. Without it, an unclosed quote would swallow the rest of the file."""
 BLOCK_ROWS: Final = 4096
 _SAMPLE_BYTES: Final = 256 * 1024
 _BLOCK_BYTES: Final = 4 * MIB
@@ -38,11 +38,11 @@ _HINT: Final = re.compile(r'"?sep=(.)"?\s*', re.I)
 
 
 class UnreadableError(ElanusError):
-    """A file that cannot be taken as it is. The message says what to do."""
+    """The file cannot be read. The message says what to do."""
 
 
 class Dialect(NamedTuple):
-    """How a file is written."""
+    """The encoding, separator and quoting of a file. `has_hint` means that it starts with a `sep=` line."""
 
     encoding: str
     separator: str
@@ -51,7 +51,7 @@ class Dialect(NamedTuple):
 
 
 def open_bytes(path: str) -> BinaryIO:
-    """The file, unpacked where it is packed by gzip."""
+    """Open a file for binary reading, decompressing it if it is gzipped."""
     file = open(path, "rb")  # noqa: SIM115 - whoever asked closes it
     is_packed = file.read(2) == b"\x1f\x8b"
     file.seek(0)
@@ -59,7 +59,7 @@ def open_bytes(path: str) -> BinaryIO:
 
 
 def find_encoding(path: str) -> str:
-    """By the mark at the beginning, else UTF-8 if all of the file is, else what its letters look like."""
+    """Detect the encoding: by the byte order mark, else UTF-8 if the whole file is valid, else heuristically."""
     with open_bytes(path) as file:
         head = file.read(_SAMPLE_BYTES)
         for mark, encoding in _MARKS:
@@ -86,26 +86,26 @@ def _guess(text: bytes) -> str:
     best = found.best()
     if best is None:
         return "cp1252"
-    # Nearly alike encodings of Western texts differ in rare signs; Windows writes this one.
+    # Western encodings differ only in rare characters; prefer the one that Windows writes.
     alike = {one.encoding for one in found if one.chaos == best.chaos and str(one) == str(best)}
     return "cp1252" if "cp1252" in alike else best.encoding
 
 
 def find_dialect(path: str, encoding: str = "", separator: str = "") -> Dialect:
-    """What is not given is learned from the file. UnreadableError."""
+    """Detect the file's dialect, except for the options given. Raises UnreadableError if it cannot be decoded."""
     encoding = encoding or find_encoding(path)
     try:
         with open_bytes(path) as raw, TextIOWrapper(raw, encoding, newline="") as file:
             text = file.read(_SAMPLE_BYTES)
     except (UnicodeError, LookupError) as error:
-        raise UnreadableError(f"{path} cannot be read as {encoding}: {error}. Name its --encoding") from None
+        raise UnreadableError(f"{path} cannot be read as {encoding}: {error}. Specify its --encoding") from None
     hint = _HINT.match(text)
     separator = separator or (hint[1] if hint else _separator_of(text))
     return Dialect(encoding, separator, separator != "\t" or _closes_quotes(text), hint is not None)
 
 
 def _separator_of(text: str) -> str:
-    """The one by which most rows have the same number of values, and more than one."""
+    """Return the separator that splits the most rows into the same number of values, more than one."""
     best = (0.0, 0)
     chosen = ","
     for separator in _SEPARATORS:
@@ -118,7 +118,7 @@ def _separator_of(text: str) -> str:
 
 
 def _closes_quotes(text: str) -> bool:
-    """Whether quotes in a text with tabs stand around values, and not for themselves."""
+    """Return whether the quotes in tab-separated text enclose values, as opposed to being literal."""
     try:
         list(csv.reader(text[: text.rfind("\n") + 1].splitlines(keepends=True), delimiter="\t", strict=True))
     except csv.Error:
@@ -127,7 +127,7 @@ def _closes_quotes(text: str) -> bool:
 
 
 def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
-    """All rows with their lines. UnreadableError names the line where the file breaks off."""
+    """Yield all rows with their line numbers. Raises UnreadableError, naming the line, if parsing fails."""
     csv.field_size_limit(VALUE_BYTES_MAX)
     with _opened(path, dialect) as reader:
         line = 1
@@ -142,7 +142,7 @@ def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
             advice = "A quote within a quoted value is written twice; one may be missing"
             raise UnreadableError(f"{path}, line {_last_line(path, dialect)}: {error}. {advice}") from None
         except UnicodeError as error:
-            raise UnreadableError(f"{path}, from line {line} on: {error}. Name its --encoding") from None
+            raise UnreadableError(f"{path}, from line {line} on: {error}. Specify its --encoding") from None
 
 
 @contextmanager
@@ -153,7 +153,7 @@ def _opened(path: str, dialect: Dialect) -> Iterator[Any]:
 
 
 def _lines(rows: Sequence[Sequence[str]], first: int, last: int) -> npt.NDArray[np.int64]:
-    """Where these rows begin that take the lines from first to last; some have line breaks within values."""
+    """Return the starting line of each row in lines `first` to `last`. Values may contain line breaks."""
     if last - first + 1 == len(rows):
         return np.arange(first, last + 1)
     heights = [1 + sum(len(_BREAK.findall(cell)) for cell in cells) for cells in rows]
@@ -161,7 +161,7 @@ def _lines(rows: Sequence[Sequence[str]], first: int, last: int) -> npt.NDArray[
 
 
 def _last_line(path: str, dialect: Dialect) -> int:
-    """Where the row begins that cannot be read."""
+    """Return the line on which the unparsable row starts."""
     line = 1
     with _opened(path, dialect) as reader, suppress(csv.Error):
         for _ in reader:

@@ -1,4 +1,4 @@
-"""A collection's rows into a file: Parquet, JSON lines or CSV, by the ending of its name."""
+"""Exports a collection's rows to Parquet, JSON Lines or CSV, chosen by the file extension."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from elanus.model.types import DataType
 
 FORMATS: Final = (".parquet", ".jsonl", ".csv")
 _FORMULA: Final = r"^([=+\-@\t\r])"
-"""With this a spreadsheet takes a text for a formula."""
+"""Matches strings that a spreadsheet would evaluate as a formula."""
 
 
 class UnknownFormatError(ElanusError):
-    """A name that stands for no format."""
+    """The file extension is not that of a supported format."""
 
 
 def export(reader: pa.RecordBatchReader, schema: CollectionSchema, path: str, progress: Callable[[int], None]) -> int:
-    """Write all rows; their number. The file is there when it is complete. UnknownFormatError."""
+    """Write all rows and return their number. The file appears atomically. Raises UnknownFormatError."""
     ending = next((one for one in FORMATS if path.lower().endswith(one)), "")
     if not ending:
         raise UnknownFormatError(f"{path}: the file's name has to end in {', '.join(FORMATS)}")
@@ -54,7 +54,7 @@ def export(reader: pa.RecordBatchReader, schema: CollectionSchema, path: str, pr
 
 
 def _documents(schema: CollectionSchema) -> frozenset[str]:
-    """The fields whose texts are JSON."""
+    """Return the names of the JSON fields."""
     return frozenset(field.name for field in schema.fields if field.data_type is DataType.JSON)
 
 
@@ -65,7 +65,7 @@ def _parquet(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: fr
 
 
 def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: frozenset[str], path: str) -> None:
-    """Undeclared fields stand beside the others."""
+    """Write JSON Lines, with the keys of the dynamic field at the top level."""
     decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
     with open(path, "wb") as file:
         for batch in batches:
@@ -80,8 +80,7 @@ def _lines(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: froz
 
 
 def _csv(batches: Iterator[pa.RecordBatch], schema: pa.Schema, documents: frozenset[str], path: str) -> None:
-    """For spreadsheets: with the mark by which they know UTF-8, lists as JSON, and an apostrophe before a text that
-    begins like a formula, so that it stays a text."""
+    """Write CSV for spreadsheets: a UTF-8 BOM, lists as JSON, and an apostrophe before formula-like strings."""
     with open(path, "wb") as file:
         file.write(codecs.BOM_UTF8)
         header = pa.schema([(name, pa.string()) for name in schema.names])

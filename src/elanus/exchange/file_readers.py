@@ -1,8 +1,7 @@
-"""Files of any kind as pieces of columns: texts of people and spreadsheets, whose meaning is still to be found, and
-formats that know their types.
+"""Reads files as chunks of columns, from text formats, whose types must be inferred, and from typed formats.
 
-Columns of the latter have few types: truths, numbers, texts, timestamps, lists, sparse vectors (`SPARSE_TYPE`), and
-bytes, which are documents of JSON.
+Typed columns are normalized to a few types: booleans, numbers, strings, timestamps, lists, sparse vectors
+(`SPARSE_TYPE`), and bytes, which hold JSON documents.
 """
 
 from __future__ import annotations
@@ -41,15 +40,19 @@ _OBJECTS: Final = (".json", ".geojson", ".jsonl", ".ndjson")
 
 
 class Choices(NamedTuple):
-    """What the user says of text files; empty: it is found out."""
+    """The user's options for text files. Empty values are detected."""
 
     encoding: str = ""
     separator: str = ""
 
 
 class TableSource(NamedTuple):
-    """One file. `read` starts anew each time; `is_text`: values are as somebody typed them; `notes`: what was left out,
-    complete when all was read; `is_json`: the file has documents beside texts, so that no text is one."""
+    """One input file.
+
+    Each call of `read` starts from the beginning. `is_text` means that all values are untyped text. `notes` lists what
+    was skipped, and is complete after a full read. `is_json` means that the format distinguishes documents from
+    strings, so no string is parsed as JSON.
+    """
 
     path: str
     is_text: bool
@@ -60,7 +63,7 @@ class TableSource(NamedTuple):
 
 
 def open_source(path: str, choices: Choices) -> TableSource:
-    """By its name's ending. UnreadableError; OSError."""
+    """Open a source, choosing the reader by file extension. Raises UnreadableError or OSError."""
     name = path.lower().removesuffix(".gz")
     if (batches := stored_table(path)) is not None:
         return TableSource(path, False, False, lambda: _pieces(batches()), [])
@@ -80,7 +83,11 @@ def open_source(path: str, choices: Choices) -> TableSource:
         sheet = _sheet(path, notes)
         return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
     dialect = find_dialect(path, choices.encoding, choices.separator)
-    notes = [] if dialect.encoding.startswith("utf-") else [f"read as {dialect.encoding}; else name its --encoding"]
+    notes = (
+        []
+        if dialect.encoding.startswith("utf-")
+        else [f"read as {dialect.encoding}; if that is wrong, specify its --encoding"]
+    )
     return _text_source(path, lambda: blocks_of(path, dialect), notes, has_commas=dialect.separator == ",")
 
 
@@ -90,7 +97,7 @@ def _text_source(
     first = next(blocks(), None)
     layout = find_layout(first) if first else None
     if layout is None or not layout.names:
-        raise UnreadableError(f"{path}: there is no table in it")
+        raise UnreadableError(f"{path}: no table was found in the file")
     notes += layout.notes
 
     def note(text: str) -> None:
@@ -101,7 +108,7 @@ def _text_source(
 
 
 def _sheet(path: str, notes: list[str]) -> Block:
-    """The first sheet of a workbook that has anything in it, as texts."""
+    """Return the workbook's sheet with the most filled cells, as strings."""
     try:
         from python_calamine import CalamineError, CalamineWorkbook
     except ImportError:
@@ -113,7 +120,7 @@ def _sheet(path: str, notes: list[str]) -> Block:
         raise UnreadableError(f"{path}: {error}") from None
     filled = {name: rows for name, rows in sheets.items() if any(any(cell != "" for cell in row) for row in rows)}
     if not filled:
-        raise UnreadableError(f"{path}: there is no table in it")
+        raise UnreadableError(f"{path}: no table was found in the file")
     chosen = max(filled, key=lambda name: sum(cell != "" for row in filled[name] for cell in row))
     if len(filled) > 1:
         notes.append(f"only the sheet {chosen} is read, not {', '.join(filled.keys() - {chosen})}")
@@ -131,9 +138,9 @@ def _cell(value: Any) -> str:
     return value.isoformat() if isinstance(value, date) else str(value)
 
 
-# --- files that know their types ------------------------------------------------------------------------------------
+# --- typed formats --------------------------------------------------------------------------------------------------
 def _pieces(batches: Iterator[pa.RecordBatch]) -> Iterator[Piece]:
-    """Lines are numbers of rows here, from 1 on."""
+    """Convert record batches to chunks. Their line numbers are 1-based row numbers."""
     start = 1
     for batch in batches:
         columns = {name: plain_column(column) for name, column in zip(batch.schema.names, batch.columns, strict=True)}
@@ -178,7 +185,7 @@ def _objects(path: str, are_lines: bool, encoding: str) -> Iterator[pa.RecordBat
 
 
 def _contents(path: str, encoding: str) -> memoryview:
-    """The file in UTF-8; mapped where it is that, so that it may be larger than memory."""
+    """Return the file's content in UTF-8. A plain UTF-8 file is memory-mapped, so it may exceed memory."""
     with open_bytes(path) as file:
         if encoding == "utf-8" and not isinstance(file, gzip.GzipFile) and os.path.getsize(path):
             return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
@@ -187,7 +194,7 @@ def _contents(path: str, encoding: str) -> memoryview:
 
 
 def _object(text: memoryview) -> dict[str, Any]:
-    """As Python writes them, too, which knows NaN."""
+    """Parse a JSON object. Also accept the NaN and Infinity that Python writes, as null."""
     try:
         return _OBJECT.decode(text)
     except msgspec.DecodeError:
@@ -198,7 +205,7 @@ def _object(text: memoryview) -> dict[str, Any]:
 
 
 def _rows_within(found: dict[str, Any]) -> list[dict[str, Any]] | None:
-    """The only list of objects in an object that is all of a file."""
+    """Return the rows inside a file's single top-level object, if it has exactly one list of objects."""
     lists = [value for value in found.values() if isinstance(value, list) and value and isinstance(value[0], dict)]
     return lists[0] if len(lists) == 1 and all(isinstance(one, dict) for one in lists[0]) else None
 
@@ -209,7 +216,7 @@ def _batch(rows: Sequence[dict[str, Any]]) -> pa.RecordBatch:
 
 
 def _values(values: list[Any]) -> pa.Array:
-    """Documents where the values are of several types, or objects."""
+    """Convert JSON values to an Arrow array, or to JSON documents if they are objects or of mixed types."""
     if not any(isinstance(value, dict) for value in values):
         try:
             return pa.array(values)
@@ -223,7 +230,7 @@ def _encoded(values: list[Any]) -> pa.Array:
 
 
 def plain_column(array: pa.Array) -> pa.Array:
-    """The column in one of the few types."""
+    """Normalize a column to one of the types listed in the module docstring."""
     if pa.types.is_dictionary(array.type):
         array = array.dictionary_decode()
     kind = array.type
@@ -247,7 +254,7 @@ def plain_column(array: pa.Array) -> pa.Array:
         try:
             return array.cast(pa.large_string())
         except pa.ArrowInvalid:
-            raise UnreadableError("a column holds bytes that are no text") from None
+            raise UnreadableError("a column holds bytes that are not UTF-8 text") from None
     if pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
         return array.cast(pa.large_list(kind.value_type))
     return array

@@ -1,4 +1,4 @@
-"""Files into a collection: made after the proposal, filled by `write`."""
+"""Imports files: creates the collection from a proposal and fills it with `write`."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ _METRICS: Final = {DataType.SPARSE_FLOAT_VECTOR: "IP", DataType.BINARY_VECTOR: "
 
 
 class BadRowsError(ElanusError):
-    """Rows that cannot be taken. The message names them."""
+    """Some rows cannot be imported. The message lists them."""
 
 
 def has_later_types() -> bool:
-    """Whether the installed pymilvus, whose classes make a collection, knows TEXT and arrays with nulls."""
+    """Return whether the installed pymilvus, which creates the collection, supports TEXT and null array elements."""
     return int(version("pymilvus").partition(".")[0]) >= 3
 
 
 def make_collection(client: Any, proposal: Proposal) -> None:
-    """Create, index and load it."""
+    """Create, index and load the proposed collection."""
     import pymilvus
 
     kinds = pymilvus.DataType
@@ -48,7 +48,7 @@ def make_collection(client: Any, proposal: Proposal) -> None:
         if field.undeclared:
             continue
         if field.data_type.name not in kinds.__members__:
-            raise ProposalError(f"the installed pymilvus has no type {field.data_type.name}, a later one may")
+            raise ProposalError(f"the installed pymilvus has no type {field.data_type.name}; try a later version")
         more: dict[str, Any] = {"enable_analyzer": True} if name == proposal.words else {}
         schema.add_field(name, kinds[field.data_type.name], **_parameters(field), **more)
         if field.data_type.is_vector:
@@ -82,7 +82,7 @@ def _parameters(field: FieldProposal) -> dict[str, Any]:
 def fitted_batches(
     sources: Sequence[TableSource], proposal: Proposal, on_faults: Callable[[Sequence[RowFault]], None]
 ) -> Iterator[pa.RecordBatch]:
-    """The rows of all files as the collection takes them. `on_faults` is told of the others, and may raise."""
+    """Yield the valid rows of all files, coerced to the fields. `on_faults` receives the others and may raise."""
     for source in sources:
         for piece in source.read():
             batch, faults = fit(source.path, piece, proposal, is_text=source.is_text, is_json=source.is_json)
@@ -100,8 +100,11 @@ def fill(
     replace: bool,
     objects: str = "",
 ) -> int:
-    """Write all batches; the number of rows. `replace`: rows with the same keys, so that an import can be repeated.
-    `objects`: where the server has its files, if that is here and the rows are many and new."""
+    """Write all batches and return the row count.
+
+    `replace` upserts, which makes the import repeatable. Pass `objects`, the directory of a local server's object
+    store, to load many new rows with a bulk import.
+    """
     if objects:
         return hand_over(client, objects, proposal.collection, batches, progress)
 

@@ -1,4 +1,4 @@
-"""Tables in stores of LanceDB and Chroma, read by these packages themselves."""
+"""Reads tables from LanceDB and Chroma stores through their own packages."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ Batches = Callable[[], Iterator[pa.RecordBatch]]
 
 
 def stored_table(path: str) -> Batches | None:
-    """The table `FOLDER/NAME` of a store, or the only one of `FOLDER`; None where there is no such store.
-    UnreadableError."""
+    """Open the table `FOLDER/NAME`, or the only table in `FOLDER`. Return None if the path is not such a store.
+
+    Raises UnreadableError if the table is missing or ambiguous, or the package is not installed.
+    """
     path = path.rstrip("/")
     folder, name = os.path.split(path)
     if os.path.exists(f"{path}/{_CHROMA}"):
@@ -42,7 +44,7 @@ def _chosen(folder: str, name: str, names: Sequence[str]) -> str:
 
 
 def _missing(folder: str, package: str) -> UnreadableError:
-    return UnreadableError(f"{folder}: to read this store, its package is needed: pip install {package}")
+    return UnreadableError(f"{folder}: reading this store needs its package: pip install {package}")
 
 
 def _lance(folder: str, name: str) -> Batches:
@@ -68,7 +70,7 @@ def _chroma(folder: str, name: str) -> Batches:
 
 
 def _chroma_batches(collection: Any) -> Iterator[pa.RecordBatch]:
-    """Ids, documents, embeddings, and a column for each key of the metadata."""
+    """Yield batches of ids, documents, embeddings, and one column per metadata key."""
     start = 0
     while (page := collection.get(limit=BATCH_ROWS, offset=start, include=["documents", "embeddings", "metadatas"]))[
         "ids"

@@ -1,4 +1,4 @@
-"""What an import is going to do, as a value that people read, change and give back: a few lines of TOML."""
+"""The proposed schema of an import, as a short TOML document that users can review, edit and pass back."""
 
 from __future__ import annotations
 
@@ -17,25 +17,28 @@ from elanus.model.types import DataType
 from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
 
 TEXT_BYTES_MAX: Final = 65_535
-"""Of a VARCHAR value."""
+"""Size limit of a VARCHAR value."""
 MODEL: Final = "all-MiniLM-L6-v2"
 MODEL_DIMENSION: Final = 384
 EMBEDDED: Final = "embedding"
 WORDS: Final = "words"
 _BARE: Final = re.compile(r"[\w-]+", re.ASCII)
-"""A key that TOML takes without quotes."""
+"""A TOML key that needs no quotes."""
 PLACEHOLDER: Final = "no_vector"
-"""The vector of a table without any: Milvus wants one in every collection."""
+"""Name of the placeholder vector for a table without one. Milvus requires a vector field in every collection."""
 
 
 class ProposalError(ElanusError):
-    """A proposal that cannot be used. The message says what is wrong with it."""
+    """The proposal is invalid. The message says why."""
 
 
 class FieldProposal(
     msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, rename={"source": "from"}
 ):
-    """One field. `source`: the column, where it has another name; `undeclared`: the dynamic field takes it."""
+    """A proposed field.
+
+    `source` is its column, if the names differ. An `undeclared` one goes into the dynamic field.
+    """
 
     type: str
     source: str = ""
@@ -51,12 +54,12 @@ class FieldProposal(
 
     @property
     def data_type(self) -> DataType:
-        """As a value of the model."""
+        """The field's type as a `DataType`."""
         return _type_named(self.type)
 
 
 class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`words`: the text field that is searched by its words; `embed`: the one that a model turns into vectors."""
+    """A proposed collection. `words` is the text field for full-text search; `embed` is the one to embed."""
 
     collection: str
     fields: dict[str, FieldProposal]
@@ -67,12 +70,12 @@ class Proposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def spelling(self) -> Spelling:
-        """How texts are meant."""
+        """The conventions for parsing numbers and dates."""
         return Spelling(self.decimal, self.dates)
 
     @property
     def key(self) -> tuple[str, FieldProposal]:
-        """The primary key."""
+        """The name and proposal of the primary key field."""
         return next((name, field) for name, field in self.fields.items() if field.key)
 
 
@@ -80,22 +83,22 @@ def _type_named(name: str) -> DataType:
     try:
         return DataType[name.upper()]
     except KeyError:
-        raise ProposalError(f"there is no type {name}; types are {', '.join(one.name for one in DataType)}") from None
+        raise ProposalError(f"unknown type {name}; the types are {', '.join(one.name for one in DataType)}") from None
 
 
 def read_proposal(text: str) -> Proposal:
-    """The inverse of `shown`. ProposalError."""
+    """Parse and validate the TOML that `shown` writes. Raises ProposalError."""
     try:
         found = msgspec.convert(tomllib.loads(text), Proposal)
     except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
-        raise ProposalError(f"this is no schema for an import: {error}") from None
+        raise ProposalError(f"invalid import schema: {error}") from None
     for field in found.fields.values():
         if field.data_type is DataType.ARRAY:
             _type_named(field.element)
     missing = {found.words, found.embed} - {"", *found.fields}
     if missing or found.decimal not in (".", ","):
         wrong = f"no field {min(missing)}" if missing else "a decimal mark other than . and ,"
-        raise ProposalError(f"this schema for an import has {wrong}")
+        raise ProposalError(f"the import schema has {wrong}")
     keys = [name for name, field in found.fields.items() if field.key]
     if len(keys) != 1:
         raise ProposalError(f"one field is the key, and here there are {len(keys)}")
@@ -103,7 +106,7 @@ def read_proposal(text: str) -> Proposal:
 
 
 def shown(proposal: Proposal, examples: Mapping[str, Sequence[str]], notes: Sequence[str] = ()) -> str:
-    """As TOML, with some values of each field beside it."""
+    """Format the proposal as TOML, with example values of each field in comments."""
     lines = [f"# {note}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
     roles = {"words": proposal.words, "embed": proposal.embed}
@@ -132,8 +135,7 @@ def _example(value: str) -> str:
 
 
 def field_names(columns: Sequence[str]) -> dict[str, str]:
-    """Names that fields may have, by column: words in small letters, joined by underscores. One capital within a word
-    is meant, as in camelCase."""
+    """Return a unique, valid field name for each column: snake_case, except that camelCase is preserved."""
     names: dict[str, str] = {}
     for column in columns:
         letters = unicodedata.normalize("NFKD", column.strip().replace("ß", "ss"))

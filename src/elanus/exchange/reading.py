@@ -1,7 +1,7 @@
-"""`elanus.read`: rows of a collection as batches of Arrow, however many there are, all at one moment in time.
+"""`elanus.read`: streams any number of a collection's rows as Arrow batches, all at one read timestamp.
 
-Pages follow one another by primary key, as those of a query iterator do, and all name the timestamp that the server
-gave for the first. A page is asked for while the one before it is used.
+Like a query iterator, it pages by primary key, and every page uses the timestamp that the server returned at the start.
+The next page is prefetched while the current one is consumed.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from elanus.wire.proto.messages import messages
 
 PAGE_BYTES: Final = 16 * MIB
 PAGE_ROWS_MAX: Final = 16_384
-"""The most that a query may ask for."""
+"""Milvus's limit on the rows of one query."""
 FIRST_PAGE_ROWS: Final = 256
-"""From which the size of a row is learned."""
+"""Size of the first page, from which the row size is estimated."""
 _FIELDS, _SESSION_TIMESTAMP = 2, 5
 _TOO_LARGE: Final = ("maxOutputSize", "RESOURCE_EXHAUSTED")
-"""What is said of a page that is too large to be sent, by Milvus and by gRPC."""
+"""Fragments of Milvus's and gRPC's errors for an oversized page."""
 
 
 class _Page(NamedTuple):
@@ -44,7 +44,7 @@ class _Page(NamedTuple):
 
 
 class _Selection(NamedTuple):
-    """Which rows are read, and the names of what is read of them."""
+    """The filter, partitions and output fields of a read."""
 
     filter: str
     partitions: tuple[str, ...]
@@ -59,13 +59,14 @@ def read(
     columns: Sequence[str] | None = None,
     partitions: Sequence[str] = (),
 ) -> pa.RecordBatchReader:
-    """The rows that the filter selects, by ascending primary key, as a reader of Arrow: go through its batches, or take
-    all with `read_all()` or `read_pandas()`. `client` is any `pymilvus.MilvusClient`; the collection has to be loaded.
+    """Return an Arrow reader over the rows that match the filter, in ascending primary key order.
 
-    `columns`: names of fields, all that can be read where there are none. Undeclared fields stand in `$meta`, as JSON.
-    The rows are those of the moment of this call: later ones are not seen, and those deleted since still are.
+    Iterate over its batches, or call `read_all()` or `read_pandas()`. `client` is any `pymilvus.MilvusClient`, and the
+    collection must be loaded. `columns` are field names; the default is all readable fields. Dynamic fields are
+    returned as JSON in `$meta`.
 
-    Raises MilvusException, also while batches are read.
+    The result is a snapshot as of this call: later inserts are not included, and rows deleted later still are. Raises
+    MilvusException, also while batches are read.
     """
     server = MilvusServer(client)
     schema, collection_id = server.describe(collection)
@@ -77,7 +78,7 @@ def read(
 
 
 def _chosen(schema: CollectionSchema, columns: Sequence[str] | None) -> tuple[FieldSchema, ...]:
-    """The fields to be read. What has no field is in the dynamic one."""
+    """Return the fields to read. A name that is not in the schema selects the dynamic field."""
     if columns is None:
         return tuple(field for field in schema.fields if not field.holds_terms)
     structs = {struct.name for struct in schema.structs}
@@ -101,7 +102,7 @@ def _batches(pages: _Pages, chosen: tuple[FieldSchema, ...]) -> Iterator[pa.Reco
 
 
 class _Pages:
-    """The pages of one reading."""
+    """The pagination state of one read."""
 
     def __init__(
         self, server: MilvusServer, collection: str, collection_id: int, key: FieldSchema, selection: _Selection
@@ -116,13 +117,16 @@ class _Pages:
         self._rows = FIRST_PAGE_ROWS
 
     def fix_moment(self) -> None:
-        """Learn the moment of all pages. Not from the first of them: its shards answer at moments of their own."""
+        """Get the read timestamp for all pages with a separate query.
+
+        The first page cannot supply it, because its shards would each read at their own timestamp.
+        """
         self._timestamp = self._ask(1, ()).session_timestamp
         if not self._timestamp:
-            warnings.warn("this server names no moment: what is written meanwhile may be read", stacklevel=3)
+            warnings.warn("this server returned no read timestamp, so concurrent writes may be included", stacklevel=3)
 
     def next(self) -> _Page:
-        """The rows after those that were given; none at the end."""
+        """Return the next page, which is empty at the end."""
         while True:
             try:
                 page = self._ask(self._rows, self._selection.names)
@@ -134,7 +138,10 @@ class _Pages:
         if page.row_count:
             keys = pa.array(next(field.column.values for field in page.fields if field.name == self._key.name))
             if not pc.all(pc.less(keys[:-1], keys[1:]), min_count=0).as_py():
-                refuse(InvariantError.code, "the server gives pages without order, so that rows would be missing")
+                refuse(
+                    InvariantError.code,
+                    "the server returned a page that is not sorted by primary key, so rows would be missing",
+                )
             self._last = keys[-1].as_py()
             self._rows = max(1, min(PAGE_ROWS_MAX, PAGE_BYTES * page.row_count // page.byte_count))
         return page
@@ -151,7 +158,7 @@ class _Pages:
             consistency_level=int(ConsistencyLevel.STRONG),
         )
         if self._last is not None:
-            # JSON's texts are the filter language's, too.
+            # JSON string literals are also valid in filters.
             after = f"{self._key.name} > {json.dumps(self._last, ensure_ascii=False)}"
             request.expr = f"({request.expr}) and {after}" if request.expr else after
         return _page(self._server.call("Query", request.SerializeToString()))

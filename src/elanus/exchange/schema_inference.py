@@ -1,4 +1,4 @@
-"""From files to a proposal: every row is looked at before anything is written."""
+"""Infers a proposed schema from files. Every row is inspected before anything is written."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from elanus.model.types import DataType
 FAULTS_SHOWN: Final = 10
 KEY_BYTES_MAX: Final = 512
 _WORDY_BYTES: Final = 12
-"""Shorter texts on average are labels, which nobody searches by words."""
+"""Columns with a shorter mean length are labels, which are not worth a full-text index."""
 
 
 class Surveyed(NamedTuple):
-    """What all files hold together."""
+    """The column statistics, row count and invalid rows of all files."""
 
     columns: Mapping[str, ColumnSurvey]
     row_count: int
@@ -41,7 +41,7 @@ class Surveyed(NamedTuple):
 
 
 def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> Surveyed:
-    """Read every row once. `progress` is told the rows read so far."""
+    """Read every row once and collect statistics. `progress` receives the number of rows read so far."""
     columns: dict[str, ColumnSurvey] = {}
     faults: list[RowFault] = []
     row_count = fault_count = 0
@@ -63,7 +63,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
 
 
 def collection_name(paths: Sequence[str]) -> str:
-    """After the first file."""
+    """Derive a collection name from the first file's name."""
     stem = os.path.basename(paths[0]).removesuffix(".gz").rpartition(".")[0] or os.path.basename(paths[0])
     return field_names([stem])[stem]
 
@@ -77,9 +77,11 @@ def propose(
     *,
     has_later_types: bool = True,
 ) -> Proposal:
-    """A collection for these rows. Without `has_later_types` it has none of what only Milvus 3 knows. UnreadableError,
-    ProposalError."""
-    # A column without name or values is the gap beside a table.
+    """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
+
+    Raises UnreadableError if a number or date is ambiguous, and ProposalError if `embed` is not a text column.
+    """
+    # A column with neither name nor values is blank space next to the table.
     columns = {name: one for name, one in found.columns.items() if one.count or not name.startswith(UNNAMED)}
     has_commas = all(source.has_commas for source in sources if source.is_text)
     spelling = choose_spelling(columns.values(), asked, has_commas=has_commas)
@@ -105,7 +107,7 @@ def propose(
 
 
 def has_proved(found: Surveyed, proposal: Proposal, sources: Sequence[TableSource]) -> bool:
-    """Whether the survey, of which the proposal was made, has shown that each row can be taken."""
+    """Return whether the survey behind this proposal has shown that every row can be imported."""
     longest = max((column.longest for column in found.columns.values()), default=0)
     are_alike = len({source.is_text for source in sources}) == 1
     return are_alike and not found.fault_count and not proposal.embed and longest <= min(TEXT_BYTES_MAX, JSON_BYTES_MAX)
@@ -124,7 +126,7 @@ def _field(column: str, name: str, found: ColumnType, survey: ColumnSurvey) -> F
 
 
 def _kind(found: ColumnType, column: ColumnSurvey, has_later_types: bool) -> ColumnType:
-    """With the type that takes texts of any length, or lists with nulls."""
+    """Use TEXT for strings too long for VARCHAR or, without Milvus 3 types, JSON for arrays with nulls."""
     if has_later_types and found.data_type is DataType.VARCHAR and column.longest > TEXT_BYTES_MAX:
         return found._replace(data_type=DataType.TEXT)
     if not has_later_types and found.data_type is DataType.ARRAY and column.has_null_elements:
@@ -133,7 +135,7 @@ def _kind(found: ColumnType, column: ColumnSurvey, has_later_types: bool) -> Col
 
 
 def _key_order(kinds: Mapping[str, ColumnType]) -> list[str]:
-    """Columns that are called keys: the plainest names first."""
+    """Return the columns whose names suggest a primary key, most likely first."""
     return sorted(filter(KEY_NAME.fullmatch, kinds), key=lambda name: (name.lower() not in ("id", "_id"), len(name)))
 
 
@@ -157,14 +159,14 @@ def _text_field(column: str, names: Mapping[str, str], fields: Mapping[str, Fiel
     name = names.get(column, column)
     if name not in fields or not fields[name].data_type.is_string:
         texts = [one for one, field in fields.items() if field.data_type.is_string]
-        raise ProposalError(f"there is no column of texts {column} to embed; there are {', '.join(texts) or 'none'}")
+        raise ProposalError(f"there is no text column {column} to embed; text columns: {', '.join(texts) or 'none'}")
     return name
 
 
 def _wordiest(
     columns: Mapping[str, ColumnSurvey], names: Mapping[str, str], fields: Mapping[str, FieldProposal]
 ) -> str:
-    """The field with the longest texts, which can be searched by their words."""
+    """Return the text field with the longest mean length, for full-text search, or "" if none is long enough."""
     mean = {
         names[name]: column.text_bytes / max(1, column.text_count)
         for name, column in columns.items()
@@ -175,8 +177,10 @@ def _wordiest(
 
 
 def fitted(schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False) -> Proposal:
-    """The proposal for a collection that is there already: its own fields, and undeclared ones where it takes them.
-    `keeps_names`: these are called as in the file."""
+    """Adapt a proposal to an existing collection: its own fields, plus dynamic fields if it allows them.
+
+    With `keeps_names`, dynamic fields keep the file's column names.
+    """
     known = {field.name.lower(): field for field in schema.fields if not field.is_dynamic and not field.struct_name}
     structs = {struct.name for struct in schema.structs}
     fields = {}

@@ -1,7 +1,7 @@
-"""Where the table is in rows of cells: people put titles above it, totals below, and empty rows anywhere.
+"""Finds the table in a grid of cells, which may have titles above it, totals below it and empty rows anywhere.
 
-What is left out is told (`notes`). A row that does not fit the header is a fault with its line, and never shifted into
-place.
+Everything that is skipped is reported in `notes`. A row that does not match the header is an error with its line
+number; its cells are never shifted to fit.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from elanus.exchange.value_parsing import ABSENT, Spelling, convert, trimmed
 from elanus.model.types import DataType
 
 SAMPLE_ROWS: Final = 200
-"""From which the layout is learned."""
+"""Number of rows from which the layout is detected."""
 UNNAMED: Final = "column_"
-"""Followed by its number, the name of a column that has none."""
+"""Prefix of the generated name of an unnamed column, followed by its number."""
 _TOTALS: Final = re.compile(r"(grand |sub)?totals?|sums?|summe|gesamt|insgesamt|total général|totale|average", re.I)
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
 
 class Block(NamedTuple):
-    """Rows of cells one after another, and the line on which each begins."""
+    """Consecutive rows of cells, and the line on which each starts."""
 
     lines: npt.NDArray[np.int64]
     rows: Sequence[Sequence[str]]
 
 
 class RowFault(NamedTuple):
-    """A row that cannot be taken. `column` is empty where it is the row itself; `cells`: the row as it stands there."""
+    """A row that cannot be imported. `column` is empty if the whole row is wrong; `cells` are its original values."""
 
     file: str
     line: int
@@ -47,7 +47,7 @@ class RowFault(NamedTuple):
 
 
 class Piece(NamedTuple):
-    """Some rows of a file: columns by name, the line of each row, and the rows that are none."""
+    """A chunk of a file: columns by name, each row's line number, and the malformed rows."""
 
     columns: Mapping[str, pa.Array]
     lines: npt.NDArray[np.int64]
@@ -55,7 +55,7 @@ class Piece(NamedTuple):
 
 
 class Layout(NamedTuple):
-    """`first_line`: where data begins."""
+    """A table's column names, the line on which its data starts, and notes on what was skipped."""
 
     names: tuple[str, ...]
     first_line: int
@@ -63,7 +63,7 @@ class Layout(NamedTuple):
 
 
 def find_layout(block: Block) -> Layout:
-    """The header among the first rows of a file, which has some."""
+    """Detect the header among the first rows of a file."""
     table = [
         (line, [cell.strip() for cell in cells])
         for line, cells in zip(block.lines[:SAMPLE_ROWS].tolist(), block.rows, strict=False)
@@ -75,7 +75,7 @@ def find_layout(block: Block) -> Layout:
     place = next(place for place, count in enumerate(counts) if count >= max(counts) - (max(counts) > 2))
     line, cells = table[place]
     width = max(number for number, cell in enumerate(cells, 1) if cell)
-    notes = [f"left out above the table: {_shown(above)}" for _, above in table[:place]]
+    notes = [f"skipped above the table: {_shown(above)}" for _, above in table[:place]]
     if not _is_header(cells[:width]):
         widest = max(number for _, row in table for number, cell in enumerate(row, 1) if cell)
         notes.append("there is no header: the columns are numbered")
@@ -83,13 +83,13 @@ def find_layout(block: Block) -> Layout:
     following = table[place + 1 :]
     first_line = following[0][0] if following else line + 1
     if len(following) > 2 and _is_of_units(following[0][1], [row for _, row in following[1:]]):
-        notes.append(f"left out below the header: {_shown(following[0][1])}")
+        notes.append(f"skipped below the header: {_shown(following[0][1])}")
         first_line = following[1][0]
     return Layout(_unique(cells[:width]), first_line, tuple(notes))
 
 
 def is_comment(cells: Sequence[str]) -> bool:
-    """Whether a row is a remark, or the fence around a table that was copied out of a chat."""
+    """Return whether a row is a comment or a Markdown code fence."""
     return cells[0].startswith("```") or (cells[0].startswith("#") and not any(cells[1:]))
 
 
@@ -98,7 +98,7 @@ def _shown(cells: Iterable[str | None]) -> str:
 
 
 def _is_header(cells: Sequence[str]) -> bool:
-    """Names are no values; years may be names."""
+    """Return whether a row looks like a header: no cell parses as a value, except years."""
     values = [cell for cell in cells if cell and not _YEAR.fullmatch(cell)]
     return bool(values) and not any(map(_is_value, values))
 
@@ -110,7 +110,7 @@ def _is_value(cell: str) -> bool:
 
 
 def _is_of_units(cells: Sequence[str], others: Sequence[Sequence[str]]) -> bool:
-    """Whether this row has words only where all others have numbers."""
+    """Return whether this is a row of units: it has only words, in columns where the other rows have values."""
     places = [place for place, cell in enumerate(cells) if cell]
     if any(map(_is_value, (cells[place] for place in places))):
         return False
@@ -132,7 +132,7 @@ def _unique(cells: Sequence[str]) -> tuple[str, ...]:
 
 
 def pieces_of(file: str, blocks: Iterable[Block], layout: Layout, note: Callable[[str], None]) -> Iterator[Piece]:
-    """The rows below the header. `note` is told of a row of totals at the end."""
+    """Yield the rows below the header as chunks. A final row of totals is skipped and reported to `note`."""
     held: Piece | None = None
     for block in blocks:
         begin = int(np.searchsorted(block.lines, layout.first_line))
@@ -162,7 +162,7 @@ def _piece(file: str, block: Block, names: tuple[str, ...]) -> Piece:
 def _of_width(
     file: str, block: Block, width: int
 ) -> tuple[npt.NDArray[np.int64], list[Sequence[str]], tuple[RowFault, ...]]:
-    """The rows that fit the header, cut where nothing but empty cells stands beyond it; remarks are left out."""
+    """Split rows into those of the header's width and errors. Trailing empty cells and comments are dropped."""
     lines: list[int] = []
     rows: list[Sequence[str]] = []
     faults = []
@@ -185,5 +185,5 @@ def _without_totals(piece: Piece, note: Callable[[str], None]) -> Piece:
     first = next(cell for cell in last if cell)
     if not _TOTALS.fullmatch(first.rstrip(": ")) or all(last):
         return piece
-    note(f"left out below the table: {_shown(last)}")
+    note(f"skipped below the table: {_shown(last)}")
     return Piece({name: column[:-1] for name, column in piece.columns.items()}, piece.lines[:-1], piece.faults)

@@ -1,7 +1,7 @@
-"""What the columns of a table hold, learned from every row: a type is proposed only if all values have it.
+"""Infers column types from all rows: a type is proposed only if every value has it.
 
-Texts may be meant in several ways (1.234, 01/02/2024). Other values of the same files decide; where none does, the user
-is asked, with the line and the value.
+Some texts are ambiguous (1.234, 01/02/2024). Other values in the same files resolve that; if none does, the error asks
+the user to decide and shows the line and the value.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from elanus.rows.schema import INTEGER_RANGES
 
 EXAMPLES: Final = 3
 VECTOR_NUMBERS_MIN: Final = 8
-"""Shorter lists of numbers are arrays, unless they are called vectors."""
+"""Shorter lists of numbers are arrays, unless the column's name suggests a vector."""
 KEY_NAME: Final = re.compile(r"_?(id|key|pk|uuid|guid)|.*(_id|Id|ID|_key| id)", re.ASCII)
-"""What people call a primary key."""
+"""Column names that suggest a primary key."""
 _DECIMALS: Final = (".", ",")
 _ORDERS: Final = (DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST)
 _ELEMENTS: Final = (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.VARCHAR)
-"""What an array may hold. Lists of anything else, such as objects, are documents."""
+"""The array element types. Lists of anything else, such as objects, become JSON."""
 _HOPELESS: Final = 100
-"""Wrong values after which a type is no longer tried where none was right."""
+"""A type that has matched no value is abandoned after this many mismatches."""
 
 Way = tuple[DataType, Spelling]
 _WAYS: Final[tuple[Way, ...]] = (
@@ -46,11 +46,11 @@ _RIVALS: Final = tuple(
     for kind in (DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ)
     for (_, one), (_, other) in [[way for way in _WAYS if way[0] is kind]]
 )
-"""Two ways to read the same text."""
+"""Pairs of interpretations that can give different values for the same text."""
 
 
 class ColumnType(NamedTuple):
-    """What a column is. `element`: of arrays. `note`: why it is no number, where it nearly is one."""
+    """A column's inferred type. `element` is for arrays. `note` explains a near miss, such as almost numeric."""
 
     data_type: DataType
     dimension: int = 0
@@ -59,14 +59,14 @@ class ColumnType(NamedTuple):
 
 
 class Doubt(NamedTuple):
-    """A value that can be meant in two ways."""
+    """An ambiguous or mismatching value and its line."""
 
     line: int
     value: str
 
 
 class ColumnSurvey:
-    """One column, over all its pieces."""
+    """Type statistics of one column, accumulated over all chunks."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -74,27 +74,27 @@ class ColumnSurvey:
         self.has_nulls = False
         self.count = 0
         self.says_something = False
-        """Whether any text is more than a sign for no value."""
+        """Whether any text is more than a null marker."""
         self.longest = 0
-        """Bytes of the longest text."""
+        """Size of the longest text in bytes."""
         self.text_bytes = self.text_count = 0
         self.are_whole = True
-        """Whether all floats are whole numbers: programs write keys so, once a column had a gap."""
+        """Whether all floats are whole numbers. Programs write integer keys that way once a column has had a null."""
         self.types: set[pa.DataType] = set()
         self.widths: set[int] = set()
         self.has_strings = False
-        """Whether there are texts that are no documents, whatever they look like."""
+        """Whether there are strings from a JSON file, which are never parsed as documents."""
         self.is_beyond = False
-        """Whether there are whole numbers that are no INT64, such as hashes."""
+        """Whether there are integers beyond INT64, such as hashes."""
         self.has_null_elements = False
-        """Whether lists hold nulls."""
+        """Whether any list contains a null."""
         self.wrong: dict[Way, tuple[int, Doubt | None]] = dict.fromkeys(_WAYS, (0, None))
         self.doubts: dict[tuple[Way, Way], Doubt] = {}
         self.kept: list[pa.Array] = []
 
-    # --- seeing -----------------------------------------------------------------------------------------------------
+    # --- collecting -------------------------------------------------------------------------------------------------
     def see(self, array: pa.Array, lines: npt.NDArray[np.int64], *, is_text: bool, is_json: bool = False) -> None:
-        """Take note of some rows of a `TableSource`."""
+        """Add a chunk of a `TableSource` to the statistics."""
         present = array.drop_null()
         self.has_nulls |= len(present) < len(array)
         self.examples += [_shown(value) for value in present[: EXAMPLES - len(self.examples)].to_pylist()]
@@ -144,14 +144,14 @@ class ColumnSurvey:
                     place = pc.index(differ, True).as_py()
                     self.doubts[one, other] = Doubt(int(lines[place]), present[place].as_py())
 
-    # --- telling ----------------------------------------------------------------------------------------------------
+    # --- inference --------------------------------------------------------------------------------------------------
     def _fits(self, way: Way) -> bool:
         return self.wrong[way][0] == 0
 
     def votes(self) -> set[str]:
-        """The spellings by which this column makes sense, where others make less of it."""
+        """Return the decimal marks and date orders that parse more of this column than their alternative."""
         found: set[str] = set()
-        for one, other in _RIVALS[1:] if self.count else ():  # DOUBLE: whole numbers are floats as well
+        for one, other in _RIVALS[1:] if self.count else ():  # skip INT64: integers also parse as DOUBLE
             for way, rival in ((one, other), (other, one)):
                 count = self.wrong[way][0]
                 if count < self.wrong[rival][0] and 2 * count <= self.count:
@@ -159,14 +159,14 @@ class ColumnSurvey:
         return found
 
     def doubt(self, kind: DataType) -> Doubt | None:
-        """A value that is one of this type in two ways, where the whole column is."""
+        """Return an ambiguous value of this type, if the whole column parses both ways."""
         for (one, other), doubt in self.doubts.items():
             if one[0] is kind and self._fits(one) and self._fits(other):
                 return doubt
         return None
 
     def found(self, spelling: Spelling) -> ColumnType:
-        """What the column is, texts being meant so."""
+        """Return the column's type under these parsing conventions."""
         if self.types:
             return self._found_typed(spelling)
         if not self.says_something:
@@ -199,7 +199,7 @@ class ColumnSurvey:
         if kind is DataType.DOUBLE and self.are_whole and KEY_NAME.fullmatch(self.name):
             return ColumnType(DataType.INT64)
         if kind is DataType.VARCHAR and self.says_something:
-            # Such a file has types for numbers, but often none for times.
+            # Typed formats have numbers, but often no timestamps.
             if self._fits(_way(DataType.TIMESTAMPTZ, spelling)):
                 return ColumnType(DataType.TIMESTAMPTZ)
             if not self.has_strings and self._fits((DataType.JSON, Spelling())):
@@ -229,7 +229,7 @@ def _way(kind: DataType, spelling: Spelling) -> Way:
 
 
 def _kind_of(kind: pa.DataType) -> DataType:
-    """The field for a column of one of the types that `sources` gives."""
+    """Return the field type for one of the Arrow types that `file_readers` produces."""
     if pa.types.is_null(kind):
         return DataType.NONE
     if pa.types.is_boolean(kind):
@@ -252,8 +252,11 @@ def _shown(value: Any) -> str:
 
 
 def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, has_commas: bool) -> Spelling:
-    """What the files themselves say, or the user (`asked`). UnreadableError names a value that could mean two things.
-    `has_commas`: values are separated by them, so that a decimal mark is a point."""
+    """Choose the decimal mark and date order from the user's options (`asked`), or else from the data.
+
+    `has_commas` means that the separator is a comma, so the decimal mark defaults to a point. Raises UnreadableError,
+    naming a value, if the choice is ambiguous.
+    """
     seen = list(columns)
     votes = Counter(vote for column in seen for vote in column.votes())
     chosen: list[str] = []
@@ -267,8 +270,8 @@ def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, ha
         if doubts and not is_clear:
             name, doubt = doubts[0]
             raise UnreadableError(
-                f"line {doubt.line}, column {name}: {doubt.value!r} can be read in two ways, and nothing else decides. "
-                f"Say {option} {choices[0]} or {option} {choices[1]}"
+                f"line {doubt.line}, column {name}: {doubt.value!r} can be read in two ways, and nothing "
+                f"else decides. Pass {option} {choices[0]} or {option} {choices[1]}"
             )
         chosen.append(named[0] if named else max(choices, key=lambda one: votes[one]))
     return Spelling(chosen[0], DateOrder(chosen[1]))

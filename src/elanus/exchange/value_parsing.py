@@ -1,5 +1,7 @@
-"""Values as people type them and spreadsheets save them, whole columns of texts at a time: numbers, truths, times and
-vectors. What a text cannot mean is marked, never bent to fit."""
+"""Vectorized parsing of hand-typed and spreadsheet values: numbers, booleans, timestamps and vectors.
+
+A text that does not parse is flagged, never coerced.
+"""
 
 from __future__ import annotations
 
@@ -18,30 +20,30 @@ from elanus.model.types import DataType
 
 
 class DateOrder(StrEnum):
-    """How dates are written that don't begin with the year."""
+    """The order of day and month in dates that do not start with the year."""
 
     DAY_FIRST = "day-first"
     MONTH_FIRST = "month-first"
 
 
 class Spelling(NamedTuple):
-    """How the texts of a file are meant."""
+    """A file's conventions for numbers and dates."""
 
     decimal: str = "."
     dates: DateOrder = DateOrder.DAY_FIRST
 
 
 class Converted(NamedTuple):
-    """A column of another type, and which of its rows are what they should be; empty ones are."""
+    """A parsed column, and the mask of rows that parsed. Empty values count as parsed."""
 
     values: pa.Array
     is_right: Mask
 
 
 ABSENT: Final = ("", "na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", "?", "\\n", "<na>", "nat")
-"""What stands for no value, in lower case, where no text is expected."""
+"""Lower-case markers that mean null in a column that is not text."""
 MASKED_FORMULA: Final = r"^'([=+\-@\t\r])"
-"""How a text that begins like a formula stands in a file for spreadsheets."""
+"""Matches a formula-like string that was escaped with an apostrophe for spreadsheets."""
 _TRUTHS: Final = {"true": True, "yes": True, "false": False, "no": False}
 _BLANKS: Final = " \t\r\n\v\f\0\u00a0\ufeff\u200b"
 _GROUPED: Final = (
@@ -49,7 +51,7 @@ _GROUPED: Final = (
 )
 _WHOLE: Final = r"^-?(?:0|[1-9]\d{0,18})$"
 _EXACT_MAX: Final = 1 << 53
-"""Up to which each whole number is a float, too."""
+"""Every integer up to this value is exactly representable as float64."""
 _LARGEST: Final = str((1 << 63) - 1)
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _TIME: Final = (
@@ -63,7 +65,7 @@ _CLEAR_DATES: Final = (
     r"^(?P<day>\d{1,2})[-/. ] ?" + _NAMED + r"[-/, ] ?(?P<year>\d{4})" + _TIME,
     "^" + _NAMED + r"[-/ ](?P<day>\d{1,2})[-/, ] ?(?P<year>\d{4})" + _TIME,
 )
-"""Dates that can be read in one way only: nobody puts dots after a month that comes first."""
+"""Unambiguous date formats. Dotted dates are always day-first."""
 _DATES: Final = {
     DateOrder.DAY_FIRST: r"^(?P<day>\d{1,2})[-/](?P<month>\d{1,2})[-/](?P<year>\d{4})" + _TIME,
     DateOrder.MONTH_FIRST: r"^(?P<month>\d{1,2})[-/](?P<day>\d{1,2})[-/](?P<year>\d{4})" + _TIME,
@@ -74,13 +76,13 @@ _ANY: Final = msgspec.json.Decoder()
 
 
 def trimmed(texts: pa.Array) -> pa.Array:
-    """Without the blanks around each text; null where nothing is left."""
+    """Strip surrounding whitespace. Empty results become null."""
     texts = pc.utf8_trim(texts, characters=_BLANKS)
     return pc.if_else(pc.equal(texts, ""), pa.scalar(None, texts.type), texts)
 
 
 def convert(kind: DataType, texts: pa.Array, spelling: Spelling) -> Converted:
-    """Trimmed texts as values of a field's type. Types that are not named here stay texts, which `write` can read."""
+    """Parse trimmed texts as values of a field type. Types not handled here stay texts, which `write` parses."""
     if kind.is_string or kind is DataType.GEOMETRY:
         unmasked = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1")
         return Converted(unmasked, np.ones(len(texts), np.bool_))
@@ -99,20 +101,20 @@ def convert(kind: DataType, texts: pa.Array, spelling: Spelling) -> Converted:
 
 
 def _present(texts: pa.Array) -> pa.Array:
-    """Null for what stands for no value."""
+    """Replace null markers with null."""
     is_absent = pc.is_in(pc.utf8_lower(texts), value_set=pa.array(ABSENT, texts.type))
     return pc.if_else(is_absent, pa.scalar(None, texts.type), texts)
 
 
 def _plain(texts: pa.Array) -> pa.Array:
-    """One spelling for all digits, blanks and signs; null for what stands for no value."""
+    """Normalize Unicode digits, spaces and minus signs, and replace null markers with null."""
     if not pc.all(pc.string_is_ascii(texts), min_count=0).as_py():
         texts = pc.replace_substring(pc.utf8_normalize(texts, form="NFKC"), "\u2212", "-")
     return _present(texts)
 
 
 def _matches(texts: pa.Array, pattern: str) -> Mask:
-    """Which texts have this form; null has any."""
+    """Return the mask of texts that match the pattern. Nulls match."""
     return np.asarray(pc.fill_null(pc.match_substring_regex(texts, pattern), True))
 
 
@@ -127,7 +129,10 @@ def _truths(texts: pa.Array) -> Converted:
 
 
 def numbers(texts: pa.Array, decimal: str) -> Converted:
-    """float64, out of numbers with this decimal mark; thousands may be apart. What has leading zeros is a code."""
+    """Parse float64 with this decimal mark and optional thousands separators.
+
+    Leading zeros mark a code, not a number.
+    """
     point, groups = (r"\.", ",") if decimal == "." else (",", r"\.")
     is_right = _matches(texts, _GROUPED.format(point=point, groups=groups))
     digits = pc.replace_substring_regex(_only(texts, is_right), f"[{groups}' ]", "")
@@ -137,7 +142,7 @@ def numbers(texts: pa.Array, decimal: str) -> Converted:
 
 
 def _integers(texts: pa.Array, decimal: str) -> Converted:
-    """int64. Digits alone are taken exactly; 12.0 and 1,234 are whole numbers, too."""
+    """Parse int64. Plain digits are parsed exactly; 12.0 and 1,234 are accepted too."""
     is_plain = _matches(texts, _WHOLE)
     if len(_LARGEST) <= (pc.max(pc.utf8_length(texts)).as_py() or 0):
         digits = pc.utf8_ltrim(texts, characters="-")
@@ -154,7 +159,7 @@ def _integers(texts: pa.Array, decimal: str) -> Converted:
 
 
 def times(texts: pa.Array, order: DateOrder) -> Converted:
-    """Timestamps in UTC, out of ISO times and dates in this order. Those without an offset are taken as UTC."""
+    """Parse ISO timestamps, and dates in this order, to UTC. Values without an offset are taken as UTC."""
     if pc.any(pc.match_substring_regex(texts, "[A-Za-z]{3}"), min_count=0).as_py():
         for number, month in enumerate(_MONTHS, 1):
             texts = pc.replace_substring_regex(texts, rf"(?i)\b{month}[a-z]*\.?", f"m{number:02}")
@@ -173,7 +178,7 @@ def times(texts: pa.Array, order: DateOrder) -> Converted:
 
 
 def _moments(match: pa.Array) -> tuple[npt.NDArray[np.int64], Mask]:
-    """Microseconds since the epoch, and which rows have such a time."""
+    """Return the Unix microseconds of regex matches, and the mask of valid timestamps."""
     parts = dict(zip((field.name for field in match.type), match.flatten(), strict=True))
     whole = {name: _part(parts[name]) for name in parts if name not in ("offset", "sign", "half", "fraction")}
     half = pc.utf8_lower(pc.fill_null(parts["half"], ""))
@@ -194,7 +199,7 @@ def _part(texts: pa.Array) -> npt.NDArray[np.int64]:
 
 
 def vectors(texts: pa.Array) -> Converted:
-    """Lists of numbers: `[0.1, 0.2]`, and `[0.1 2.]`, as NumPy prints them."""
+    """Parse lists of numbers: `[0.1, 0.2]`, or `[0.1 2.]` as NumPy prints them."""
     is_right = _matches(texts, _VECTOR)
     inner = pc.utf8_trim(_only(texts, is_right), characters="[] \n")
     parts = pc.split_pattern(pc.replace_substring_regex(inner, r"\s*,\s*|\s+", ","), ",")
@@ -206,7 +211,7 @@ def vectors(texts: pa.Array) -> Converted:
 
 
 def documents(texts: pa.Array, *, is_any: bool = False) -> Converted:
-    """Objects and lists of JSON, as their texts; with `is_any` its other values, too."""
+    """Validate JSON objects and arrays, or with `is_any` all JSON values, and return them as texts."""
     texts = _present(texts)
     if is_any:
         texts, is_right = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1"), np.ones(len(texts), np.bool_)

@@ -1,4 +1,4 @@
-"""`elanus.write`: a table of any library into a collection, whole columns at a time."""
+"""`elanus.write`: writes a table from any dataframe library to a collection, column by column."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ REQUEST_BYTES: Final = 4 * MIB
 REQUEST_ROWS_MAX: Final = 16_384
 INSERTS_UNDER_WAY_MAX: Final = 3
 _SENT_AS_TEXT: Final = (DataType.TIMESTAMPTZ, DataType.GEOMETRY)
-"""What the server reads in the collection's time zone, or checks itself."""
+"""Types that the server parses itself; timestamps need the collection's time zone."""
 _BASE, _COLLECTION, _PARTITION, _FIELDS, _ROW_COUNT = 1, 3, 4, 5, 7
 _KEYS, _TIMESTAMP = 2, 9
 _ALIGNMENT: Final = 4
 _FILLERS: Final = (b"", writer.integer(2, 1 << 21), writer.integer(2, 1), writer.integer(2, 1 << 7))
-"""Numbers of a message, which nobody reads, by how many bytes they take more than a multiple of `_ALIGNMENT`."""
+"""Padding: encodings of the unused message id, indexed by their length modulo `_ALIGNMENT`."""
 
 
 class Written(NamedTuple):
-    """What was written. `keys`: those that the server has given the rows, in their order; None where they had keys."""
+    """The result of `write`. `keys` are the auto-generated primary keys in row order, or None without auto id."""
 
     row_count: int
     keys: pa.Array | None
 
 
 class _Request(NamedTuple):
-    """One call, for the rows [start, stop) of the table: its bytes, or why these rows cannot be sent."""
+    """The call for rows [start, stop) of the table: its encoded request, or the error that prevents sending it."""
 
     start: int
     stop: int
@@ -53,14 +53,16 @@ class _Request(NamedTuple):
 
 
 class RequestHead(NamedTuple):
-    """What every request begins with: the message's kind, and the names of collection and partition."""
+    """The encoded prefix of every request: the message type, and the collection and partition names."""
 
     kind: bytes
     names: bytes
 
     def before(self, parts: Sequence[writer.Part]) -> bytes:
-        """It in front of these, as long as puts the largest of them, a column of vectors as a rule, at a multiple of
-        four bytes. A server can use numbers where they lie only there, and copies them elsewhere."""
+        """Return the prefix, padded so that the largest part (usually the vectors) is 4-byte aligned.
+
+        The server can use aligned numbers in place, but must copy misaligned ones.
+        """
         sizes = list(map(len, parts))
         offset = sum(sizes[: sizes.index(max(sizes))]) + len(writer.chunk(_BASE, self.kind)) + len(self.names)
         return writer.chunk(_BASE, self.kind + _FILLERS[-offset % _ALIGNMENT]) + self.names
@@ -72,13 +74,14 @@ class _Answer(NamedTuple):
 
 
 def write(client: Any, collection: str, table: Any, *, partition: str = "", upsert: bool = False) -> Written:
-    """Insert the rows of a table: a DataFrame of pandas or Polars, a table, batch or reader of Arrow, a dictionary of
-    columns, or an iterator of such, which may be larger than memory. `client` is any `pymilvus.MilvusClient`.
+    """Insert the rows of a table into a collection. `client` is any `pymilvus.MilvusClient`.
 
-    Columns go to the fields of their names, and to the dynamic field where there is none. Vectors are lists of numbers,
-    or the rows of a matrix. `upsert` replaces rows with the same keys; of several in the table, the last one counts.
+    `table` is a pandas or Polars DataFrame, an Arrow table, batch or reader, a dictionary of columns, or an iterator of
+    those, which may be larger than memory. Each column goes to the field with its name, or else to the dynamic field.
+    Vectors are lists of numbers or the rows of a matrix. `upsert` replaces rows with the same keys; if a key occurs
+    several times in the table, the last row wins.
 
-    Raises MilvusException, which names the rows at fault; those before them are written.
+    Raises MilvusException, which names the failed rows. The rows before them are written.
     """
     server = MilvusServer(client)
     schema, _ = server.describe(collection)
@@ -94,7 +97,7 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
             raise request.data
         return _answer(server.call(method, request.data, is_repeatable=upsert))
 
-    # Of two rows with one key the later one counts, so upserts follow one another; the next is made meanwhile.
+    # The later of two rows with one key must win, so upserts are serial; the next one is encoded meanwhile.
     requests = _requests(schema, pieces, head, has_keys_once=upsert)
     for request, answer in _answered(requests, send, 1 if upsert else INSERTS_UNDER_WAY_MAX):
         row_count = request.stop
@@ -109,7 +112,7 @@ def write(client: Any, collection: str, table: Any, *, partition: str = "", upse
 def _answered(
     requests: Iterable[_Request], send: Callable[[_Request], _Answer], under_way_max: int
 ) -> Iterator[tuple[_Request, _Answer]]:
-    """The requests in their order, each with its answer. Nothing more is sent after one has failed."""
+    """Send the requests concurrently and yield each with its result, in order. Stop after the first failure."""
     under_way: deque[tuple[_Request, Future[_Answer]]] = deque()
     with ThreadPoolExecutor(under_way_max, "elanus-write") as threads:
         for request in requests:
@@ -121,7 +124,7 @@ def _answered(
 
 
 def _first_of(under_way: deque[tuple[_Request, Future[_Answer]]]) -> tuple[_Request, _Answer]:
-    """The oldest request, once it is answered. MilvusException says which rows are written where it failed."""
+    """Wait for the oldest request. If it failed, raise a MilvusException that says which rows were written."""
     request, future = under_way.popleft()
     try:
         return request, future.result()
@@ -149,7 +152,7 @@ def _requests(
 
 
 def _last_of_each(piece: pa.RecordBatch, key: str) -> pa.RecordBatch:
-    """Without rows whose key comes again, as Milvus takes a key once in an upsert."""
+    """Keep only the last row of each key, because Milvus rejects duplicate keys in an upsert."""
     if key not in piece.schema.names:
         return piece
     numbers = np.asarray(pc.fill_null(pc.dictionary_encode(piece[key]).indices, -1))
@@ -167,14 +170,14 @@ def _encoded(schema: CollectionSchema, piece: pa.RecordBatch, head: RequestHead)
 
 
 def _outgoing(schema: CollectionSchema, sent: IncomingField) -> OutgoingField:
-    """The column as the server would check it, so that a fault is found before anything of it is sent."""
+    """Validate a column as the server would, so that errors are found before it is sent."""
     field = schema.dynamic if sent.is_dynamic else schema.field(sent.name)
     assert field is not None
     column = sent.column
     if column.valid is not None and not field.nullable and field.default is None:
         if not column.valid.all():
             row = int(np.argmin(column.valid))
-            raise ElanusError(f"field {field.name} takes no nulls, and row {row} of these has none of its values")
+            raise ElanusError(f"field {field.name} takes no nulls, and row {row} of these is null")
         column = Column(column.values)
     return OutgoingField(field, column if field.data_type in _SENT_AS_TEXT else checked_values(field, column))
 

@@ -1,1 +1,1 @@
-"""Functions: fields of a row that are computed from its others, and scores by which hits are put in another order."""
+"""Schema functions, which compute fields of a row from its other fields, and rerankers, which rescore hits."""

@@ -1,7 +1,7 @@
-"""BM25: how often each term stands in a text, as a sparse vector.
+"""The BM25 function: converts a text to a sparse vector of term frequencies.
 
-A term's dimension is the CRC-32 of its first 100 bytes, as in Milvus; its weight is how often it stands in the text.
-What a term is worth is only known when somebody searches (`index.bm25`), since it depends on all texts there are then.
+As in Milvus, a term's dimension is the CRC-32 of its first 100 bytes, and its value is its frequency in the text. IDF
+weights are applied at search time (`index.inverted_index.bm25`), because they depend on the whole corpus.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ from elanus.text.multi_analyzer import MultiAnalyzer
 from elanus.text.tokens import Tokens
 
 FEW_CHARACTERS: Final = 2048
-"""Texts of a search that are taken one by one."""
+"""Query texts up to this total length are analyzed one by one."""
 TEXT_BYTE_US: Final = 0.05
-"""Analysing one byte of text, and counting what comes of it."""
+"""Cost of analyzing and counting one byte of text."""
 
 
 class Bm25:
-    """The type itself."""
+    """The BM25 function type."""
 
     def check(self, function: FunctionSchema, inputs: Sequence[FieldSchema], outputs: Sequence[FieldSchema]) -> None:
-        """One text with an analyzer, one sparse vector, no parameters."""
+        """Require one text input with an analyzer, one sparse vector output, and no parameters."""
         if function.params:
             raise RequestError("BM25 function accepts no params")
         text = inputs[0]
@@ -59,7 +59,6 @@ class Bm25:
             )
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
-        """See `TermCounter`."""
         names = {field.name: field for field in schema.fields}
         text, counts = names[function.input_field_names[0]], names[function.output_field_names[0]]
         analyzers = several_analyzers(text)
@@ -69,7 +68,7 @@ class Bm25:
 
 
 class TermCounter:
-    """Fills the field `counts` from the field `text`."""
+    """A BM25 function, which fills the field `counts` from the field `text`."""
 
     def __init__(self, text: FieldSchema, counts: FieldSchema, services: Services) -> None:
         self._text = text
@@ -82,16 +81,16 @@ class TermCounter:
         return analysis_waits(self._text)
 
     async def try_out(self) -> None:
-        """Makes the analyzer, which refuses what it does not know."""
+        """Build the analyzer, which validates its parameters."""
         empty = pa.array([""], pa.large_string())
         await run_first_analysis(self._compute, self._waits, self._tokens, empty, {}, {})
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
-        """See the contract; a null counts as an empty text."""
+        """Return the term frequencies of the rows. A null counts as an empty text."""
         return {self.output_ids[0]: Column(await self._counted(_texts_of(inputs[self._text.field_id]), inputs, {}))}
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
-        """How often each term stands in each of the texts, packed as `index.sparse` says."""
+        """Return the term frequencies of each query text, in the packed format of `index.columns.sparse`."""
         if sum(map(len, texts)) <= FEW_CHARACTERS and not self._waits:
             analyzer = self._analyzer_of(params)
             return packed_queries([few_counts(analyzer.terms(text)) for text in texts])
@@ -102,7 +101,7 @@ class TermCounter:
         return field_analyzer(self._text)
 
     def _analyzer_of(self, params: Mapping[str, str]) -> Analyzer:
-        """That of a search with these parameters."""
+        """Return the analyzer for a search with these parameters."""
         return self._one
 
     async def _counted(self, texts: pa.Array, inputs: Mapping[int, Column], params: Mapping[str, str]) -> pa.Array:
@@ -112,12 +111,12 @@ class TermCounter:
         return await run_analysis(self._compute, self._waits, TEXT_BYTE_US * texts.nbytes, count)
 
     def _tokens(self, texts: pa.Array, inputs: Mapping[int, Column], params: Mapping[str, str]) -> Tokens:
-        """The tokens of texts that stand in rows with these inputs, or in a search with these parameters."""
+        """Tokenize the texts of rows with these `inputs`, or of a search with these `params`."""
         return self._analyzer_of(params).tokens(texts)
 
 
 class MultiTermCounter(TermCounter):
-    """The same where another field says in which language a text is, and a search by its `analyzer_name`."""
+    """A `TermCounter` with several analyzers, chosen by another field of the row or a search's `analyzer_name`."""
 
     def __init__(
         self, text: FieldSchema, counts: FieldSchema, services: Services, analyzer: MultiAnalyzer, language: FieldSchema
@@ -137,7 +136,7 @@ class MultiTermCounter(TermCounter):
 
 
 def _texts_of(column: Column) -> pa.Array:
-    """A column of texts, those empty that are null."""
+    """Return a string column's values with nulls replaced by empty strings."""
     return column.values if column.valid is None else pc.if_else(pa.array(column.valid), column.values, "")
 
 
@@ -147,14 +146,14 @@ def _dimension(term: str) -> int:
 
 
 def few_counts(terms: Sequence[str]) -> bytes:
-    """The sparse vector of a text with these terms, as `term_counts` makes it; sooner for few of them."""
+    """Return the same sparse vector as `term_counts` for one text. Faster for a few terms."""
     counts = Counter(map(_dimension, terms))
     return struct.pack(f"<{'If' * len(counts)}", *chain.from_iterable(sorted(counts.items())))
 
 
 def term_counts(tokens: Tokens) -> pa.Array:
-    """The sparse vector of each text (large_binary), its entries as `index.sparse` says."""
-    # A hash with all bits set stands for no dimension: it pads queries.
+    """Return each text's sparse vector as large_binary, in the format of `index.columns.sparse`."""
+    # The dimension with all bits set is reserved for padding queries.
     dimensions = hash_keys(tokens.terms).astype(np.uint64) % PADDING
     places = (tokens.text_numbers.astype(np.uint64) << np.uint64(32)) | dimensions[tokens.term_numbers]
     places.sort()

@@ -1,7 +1,7 @@
-"""From function chains as sent to steps in the collection's fields, with Milvus's refusals.
+"""Validates a request's function chains and binds them to the collection's fields, with Milvus's error messages.
 
-There is one chain for each stage at most: on the hits of a segment, on those that a node has merged, and on those of
-the whole search. The chain of a hybrid search begins with the merging of its searches, which is that of a ranker.
+Each stage has at most one chain: on a segment's hits, on a node's merged hits, and on the final hits. The chain of a
+hybrid search starts with a merge step, which becomes a ranker.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _NUMBERS: Final = "sum", "multiply", "max", "min", "avg", "weighted"
 
 
 class Stage(IntEnum):
-    """Where a chain runs, numbered as on the wire."""
+    """The stage at which a chain runs, with its protobuf enum value."""
 
     SEGMENT = 3
     NODE = 4
@@ -47,7 +47,7 @@ _STAGES: Final = {
 
 
 def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_count: int) -> Mapping[Stage, Chain]:
-    """The chain of each stage."""
+    """Return the bound chain of each stage."""
     found: dict[Stage, Chain] = {}
     for place, one in enumerate(sent):
         label = f"function chain stage {_STAGES.get(one.stage, one.stage)}"
@@ -65,7 +65,7 @@ def chains_of(sent: Sequence[FunctionChain], schema: CollectionSchema, query_cou
 def merging_chain(
     sent: Sequence[FunctionChain], schema: CollectionSchema, query_count: int, search_count: int
 ) -> tuple[ReciprocalRank | Weighted, Chain]:
-    """How the searches of a hybrid search are merged, and what is done with their hits then."""
+    """Return the ranker that merges a hybrid search, and the chain that runs on the merged hits."""
     if len(sent) != 1 or sent[0].stage != Stage.WHOLE:
         raise BadParameterError("hybrid search takes exactly one function chain, of stage L2Rerank")
     first, *further = sent[0].operations or [ChainOperation(name="")]
@@ -102,7 +102,7 @@ def _is_number(value: object) -> bool:
 
 
 class _Binder:
-    """Binds one chain; knows what its steps have written so far."""
+    """Binds one chain, tracking the columns that its steps have written so far."""
 
     def __init__(self, schema: CollectionSchema, stage: Stage, query_count: int) -> None:
         self._schema = schema
@@ -118,7 +118,7 @@ class _Binder:
         }
 
     def chain(self, operations: Sequence[ChainOperation]) -> Chain:
-        """The steps in order."""
+        """Bind the operations in order."""
         if len(operations) > STEP_COUNT_MAX:
             raise BadParameterError(f"a function chain may have {STEP_COUNT_MAX} ops, got {len(operations)}")
         return Chain(tuple(self._step(one) for one in operations), self._field_ids)
@@ -169,7 +169,7 @@ class _Binder:
 
     # --- columns ----------------------------------------------------------------------------------------------------
     def _kind_of(self, name: str) -> DataType:
-        """The type of a column; a field is noted as read."""
+        """Return a column's type. If it is a collection field, record that the chain reads it."""
         known = self._kinds.get(name)
         if known is not None:
             return known
@@ -188,7 +188,7 @@ class _Binder:
         return kind
 
     def _inputs(self, operation: ChainOperation, least: int, most: int) -> Sequence[str]:
-        """The columns that an expression takes."""
+        """Return an expression's input columns, after checking their number."""
         if operation.constants or not least <= len(operation.arguments) <= most:
             count = "one column" if most == 1 else f"at least {least} columns"
             raise BadParameterError(f"function chain expression {operation.function} takes {count}, and no constants")

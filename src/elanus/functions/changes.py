@@ -1,8 +1,8 @@
-"""Functions that come to a schema, and leave it, while its collection has rows.
+"""Adds, alters and drops the functions of a collection that already has rows.
 
-A function that comes gets a fresh field for each of its outputs, under the same name: what the old one held is gone.
-Rows that are there have nothing in it until data nodes have filled it, segment by segment; until then it does not find
-them. A function that leaves lets its outputs stay as ordinary fields, which rows may do without.
+An added function gets a new field id for each output, under the same name, so the old values are discarded. Existing
+rows are null in that field, and searches of it miss them, until data nodes backfill it segment by segment. A dropped
+function's outputs remain as ordinary nullable fields.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from elanus.model.types import FunctionType
 def with_changed_function(
     schema: CollectionSchema, request: ChangeFunctionRequest, indexed: Collection[int]
 ) -> CollectionSchema:
-    """The schema after the request, or a refusal. `indexed`: fields that have an index."""
+    """Return the schema after the request, or raise RequestError. `indexed` are the ids of indexed fields."""
     if request.function is None:
         return _without(schema, request.name or "", indexed)
     if request.name is None:
@@ -48,7 +48,7 @@ def _with(schema: CollectionSchema, function: FunctionSchema, indexed: Collectio
 
 def _without(schema: CollectionSchema, name: str, indexed: Collection[int]) -> CollectionSchema:
     function = function_named(schema, name)
-    if function.function_type == FunctionType.BM25:  # nothing else compares its counts; vectors stay what they are
+    if function.function_type == FunctionType.BM25:  # its index depends on the function
         _refuse_indexed(schema, function, indexed)
     fields = tuple(
         msgspec.structs.replace(field, is_function_output=False, nullable=True)
@@ -61,7 +61,7 @@ def _without(schema: CollectionSchema, name: str, indexed: Collection[int]) -> C
 
 
 def _altered(schema: CollectionSchema, name: str, function: FunctionSchema) -> CollectionSchema:
-    """What is filled, and from what, stays: rows that are there are not filled again."""
+    """Alter a function's description and parameters. Its fields cannot change, and rows are not recomputed."""
     old = function_named(schema, name)
     new = msgspec.structs.replace(function, function_id=old.function_id)
     kept = msgspec.structs.replace(new, description=old.description, params=old.params)
@@ -74,7 +74,7 @@ def _altered(schema: CollectionSchema, name: str, function: FunctionSchema) -> C
 
 
 def function_named(schema: CollectionSchema, name: str) -> FunctionSchema:
-    """The function of that name. RequestError."""
+    """Return the function with this name. Raises RequestError if there is none."""
     for function in schema.functions:
         if function.name == name:
             return function
@@ -82,7 +82,7 @@ def function_named(schema: CollectionSchema, name: str) -> FunctionSchema:
 
 
 def _refuse_indexed(schema: CollectionSchema, function: FunctionSchema, indexed: Collection[int]) -> None:
-    """An index compares what the field held before."""
+    """Raise RequestError if an output field has an index, which was built for the old values."""
     for field in schema.fields:
         if field.name in function.output_field_names and field.field_id in indexed:
             raise RequestError(f"field {field.name} has an index: drop it before function {function.name} changes")

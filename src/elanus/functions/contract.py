@@ -1,7 +1,7 @@
-"""What a function of a schema has to offer: it computes fields of each row from other fields of the same row.
+"""The interface of schema functions, which compute fields of each row from other fields of the same row.
 
-Everything is computed before anything is written. A function that waits for another server raises
-`FunctionUnavailableError` where that may answer later: the write is refused whole, and may be sent again.
+All outputs are computed before anything is written. A function that calls a remote service raises
+`FunctionUnavailableError` on a transient failure: the whole write is rejected and can be retried.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 
 
 class Services:
-    """What functions reach the world by; made once for each process."""
+    """The runtime and the models that functions use. There is one instance per process."""
 
     def __init__(self, runtime: Runtime, models: Models | None = None) -> None:
         self.runtime = runtime
@@ -26,40 +26,44 @@ class Services:
 
 
 class FieldFunction(Protocol):
-    """One function of one version of a schema."""
+    """A function bound to one version of a schema."""
 
     @property
     def input_ids(self) -> tuple[int, ...]:
-        """The fields whose columns it reads."""
+        """Ids of the fields that it reads."""
         ...
 
     @property
     def output_ids(self) -> tuple[int, ...]:
-        """The fields that it fills."""
+        """Ids of the fields that it fills."""
         ...
 
     async def try_out(self) -> None:
-        """Called before a collection gets this function: finds what only a trial shows."""
+        """Run the function once before it is added to a collection, to catch errors that validation cannot."""
         ...
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
-        """The output columns of some rows, as their fields store them, by field id. `inputs` holds at least the columns
-        that it reads, checked and whole."""
+        """Return the output columns by field id, in their storage types.
+
+        `inputs` has at least the function's input columns, validated and at full length.
+        """
         ...
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
-        """Texts that are searched for as queries of the output field, in the form that crosses to the shards. `params`
-        are the search's own."""
+        """Convert query texts to query vectors of the output field, in the form that is sent to the shards.
+
+        `params` are the search's parameters.
+        """
         ...
 
 
 class FunctionKind(Protocol):
-    """A type of function, without state."""
+    """A stateless function type."""
 
     def check(self, function: FunctionSchema, inputs: Sequence[FieldSchema], outputs: Sequence[FieldSchema]) -> None:
-        """Refuse, in Milvus's words, what no function of this type can be. What holds of all was checked before."""
+        """Validate a function of this type, with Milvus's error messages. The generic checks have already run."""
         ...
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
-        """The function, ready to be asked. `schema` has been checked and numbered."""
+        """Create the function. `schema` is validated and has its field ids."""
         ...

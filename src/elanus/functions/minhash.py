@@ -1,9 +1,9 @@
-"""MinHash: signatures of texts, which have the more numbers in common the more the texts do.
+"""The MinHash function: signatures whose agreement estimates the Jaccard similarity of texts.
 
-A text falls into shingles, each of some consecutive words or bytes. The i-th number of its signature is the smallest of
-their hashes under the i-th permutation, so that two texts agree in it as often as a shingle of either is one of both
-(Broder, On the resemblance and containment of documents). Hashes and permutations, which a seed draws, are Milvus's.
-`index.signatures` compares them.
+A text is split into shingles of consecutive words or bytes. Value i of its signature is the minimum of their hashes
+under permutation i, so two texts agree in it with a probability equal to the Jaccard similarity of their shingles
+(Broder, On the resemblance and containment of documents). The hashes and the seeded permutations match Milvus's.
+`index.columns.minhash` compares signatures.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ from elanus.text.grpc_tokenizer import run_analysis, run_first_analysis
 from elanus.text.splitting import Utf8
 
 BYTE_US: Final = 0.4
-"""Making the shingles that begin at one byte of text, and their hashes."""
+"""Cost of shingling and hashing one byte of text."""
 SEED: Final = "1234"
 
 
 class MinHash:
-    """The type itself."""
+    """The MinHash function type."""
 
     def check(self, function: FunctionSchema, inputs: Sequence[FieldSchema], outputs: Sequence[FieldSchema]) -> None:
-        """One text, one binary vector of 32 bits for each number."""
+        """Require one text input and one binary vector output with 32 bits per hash."""
         if len(inputs) != 1 or not inputs[0].data_type.is_string:
             raise RequestError(
                 f"MinHash function input field must be a VARCHAR field, got {len(inputs)} field "
@@ -58,14 +58,13 @@ class MinHash:
             raise RequestError(f"MinHash function input field {inputs[0].name} cannot have several analyzers")
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
-        """See `SignatureMaker`."""
         names = {field.name: field for field in schema.fields}
         text, signature = names[function.input_field_names[0]], names[function.output_field_names[0]]
         return SignatureMaker(function, text, signature, services)
 
 
 class _Signing(NamedTuple):
-    """A shingle is so many consecutive words, or else bytes, and is hashed so."""
+    """MinHash parameters: the shingle size in words or bytes, the hash function, and the permutations."""
 
     shingle_size: int
     are_words: bool
@@ -74,7 +73,7 @@ class _Signing(NamedTuple):
 
 
 class SignatureMaker:
-    """Fills the field `signature` from the field `text`."""
+    """A MinHash function, which fills the field `signature` from the field `text`."""
 
     def __init__(self, function: FunctionSchema, text: FieldSchema, signature: FieldSchema, services: Services) -> None:
         self._text = text
@@ -88,16 +87,15 @@ class SignatureMaker:
         return self._signing.are_words and analysis_waits(self._text)
 
     async def try_out(self) -> None:
-        """Makes the analyzer, which refuses what it does not know."""
+        """Build the analyzer, which validates its parameters."""
         await run_first_analysis(self._compute, self._waits, self._signatures, pa.array([""], pa.large_string()))
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
-        """See the contract; a null counts as an empty text."""
+        """Return the signatures of the rows. A null counts as an empty text."""
         texts = as_texts(to_arrow(inputs[self._text.field_id]))
         return {self.output_ids[0]: Column(await self._signed(texts))}
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
-        """See the contract."""
         return await self._signed(as_texts(texts))
 
     async def _signed(self, texts: pa.Array) -> np.ndarray:
@@ -116,8 +114,11 @@ class SignatureMaker:
 
 
 def _hashes(units: Utf8, owned: Rows, signing: _Signing) -> tuple[npt.NDArray[np.uint64], Rows]:
-    """The hashes of all shingles, and where those of each text begin. Text i has the units owned[i] to owned[i + 1],
-    whose bytes lie one after the other; if they are fewer than a shingle has, they are one."""
+    """Return the hashes of all shingles, and the offset of each text's hashes.
+
+    Text i has the units owned[i] to owned[i + 1], whose bytes are contiguous. A text with fewer units than the shingle
+    size forms one shingle.
+    """
     counts = np.diff(owned)
     shingle_counts = np.where(counts > 0, np.maximum(counts - signing.shingle_size + 1, 1), 0)
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(shingle_counts)))
@@ -153,7 +154,7 @@ def _signing(params: Mapping[str, str], signature: FieldSchema) -> _Signing:
 
 
 def _hash_count(params: Mapping[str, str], signature: FieldSchema) -> int:
-    """How many numbers a signature has, which must fill the field."""
+    """Return the number of hashes per signature, which must fill the field's dimension."""
     dimension = signature.dimension
     if dimension % FUNCTION_BITS:
         raise RequestError(f"MinHash function output field {signature.name}: dim {dimension} is not multiple of 32")
@@ -190,15 +191,17 @@ _UPPER: Final = _MASK ^ 0x7FFFFFFF
 
 @lru_cache(maxsize=64)
 def permutations(seed: int, count: int) -> Permutations:
-    """Those that Milvus draws by this seed: a factor, then an addend, again and again."""
+    """Return the permutations that Milvus generates from this seed, drawing factors and addends alternately."""
     drawn = np.array(twister(seed, 2 * count), np.uint64).reshape(count, 2)
     factors = 1 + drawn[:, 0] % (PRIME - np.uint64(1))
     return Permutations(np.ascontiguousarray(factors), drawn[:, 1] % PRIME)
 
 
 def twister(seed: int, count: int) -> list[int]:
-    """The first numbers of the Mersenne twister of 64 bits, MT19937-64 (Nishimura, Tables of 64-bit Mersenne twisters),
-    which NumPy has of 32 bits only."""
+    """Return the first `count` outputs of MT19937-64 (Nishimura, Tables of 64-bit Mersenne twisters).
+
+    NumPy has only the 32-bit variant.
+    """
     state = [seed & _MASK]
     for place in range(1, _WORDS):
         state.append((6364136223846793005 * (state[-1] ^ (state[-1] >> 62)) + place) & _MASK)

@@ -1,4 +1,4 @@
-"""The parameters of a function as its users write them: texts, under names of any case."""
+"""Parses function parameters, which are strings with case-insensitive names."""
 
 from __future__ import annotations
 
@@ -15,36 +15,36 @@ TRUTHS: Final[Mapping[str, bool]] = {
 
 
 def lowered(params: Mapping[str, str]) -> dict[str, str]:
-    """The same with names in lower case."""
+    """Return the parameters with lower-case names."""
     return {key.lower(): value for key, value in params.items()}
 
 
 class Parameters:
-    """Reads one kind of value a call; what is not given, or empty, is the default. RequestError."""
+    """Typed access to parameters. A missing or empty one gives the default; an invalid one raises RequestError."""
 
     def __init__(self, params: Mapping[str, str]) -> None:
         self._given = lowered(params)
 
     def text(self, name: str, default: str = "") -> str:
-        """As it stands."""
+        """Return a string parameter."""
         return self._given.get(name) or default
 
     def truth(self, name: str, *, default: bool = False) -> bool:
-        """True or false, in the spellings that Milvus takes."""
+        """Return a boolean parameter, in any spelling that Milvus accepts."""
         text = self.text(name, str(default))
         if text not in TRUTHS:
             raise RequestError(f"[{name} param's value: {text}] is invalid, only supports: [true/false]")
         return TRUTHS[text]
 
     def choice(self, name: str, choices: Sequence[str], default: str = "") -> str:
-        """One of several words."""
+        """Return a parameter that must be one of `choices`."""
         text = self.text(name, default)
         if text and text not in choices:
             raise RequestError(f"[{name} param's value: {text}] is invalid, only supports [{'/'.join(choices)}]")
         return text
 
     def count(self, name: str, default: int) -> int:
-        """A whole number above 0."""
+        """Return a positive integer parameter."""
         text = self.text(name, str(default))
         number = whole_number(text)
         if number is None:

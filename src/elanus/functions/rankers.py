@@ -1,8 +1,8 @@
-"""Rerankers: how the hits of one or several searches get the score they are ordered by.
+"""Rerankers, which compute the final scores of the hits of one or several searches.
 
-A ranker first says what each search contributes for each of its hits, then how the contributions of one row are merged,
-and, if it looks at a field, by what the merged score is multiplied. Scores are float32 throughout and contributions are
-added in the order of the searches, as Milvus adds them, so that equal inputs give equal bits.
+A ranker defines each search's contribution for each of its hits, how a row's contributions are merged, and optionally a
+factor computed from a field. Scores are float32 throughout and contributions are added in search order, as in Milvus,
+so that equal inputs give bit-identical results.
 
 RRF is reciprocal rank fusion (Cormack, Clarke, Buettcher 2009).
 """
@@ -27,7 +27,7 @@ AVERAGE: Final = "avg"
 
 
 class Ranker(Protocol):
-    """What fusion needs of a reranker."""
+    """The interface that rank fusion needs from a reranker."""
 
     @property
     def merge(self) -> str:
@@ -40,22 +40,22 @@ class Ranker(Protocol):
         ...
 
     def descends(self, metrics: Sequence[Metric]) -> bool:
-        """Whether a larger score is better, given the metrics of the searches."""
+        """Return whether a larger fused score is better, given the metrics of the searches."""
         ...
 
     def contributions(
         self, search: int, ranks: npt.NDArray[np.int64], scores: Scores, metrics: Sequence[Metric]
     ) -> Scores:
-        """What search number `search` says of its hits, which stand at `ranks` (from 1) with `scores`."""
+        """Return the contributions of search number `search`, whose hits have these 1-based `ranks` and `scores`."""
         ...
 
     def factors(self, values: npt.NDArray[np.float64]) -> npt.NDArray[np.float32]:
-        """By what merged scores are multiplied, for these values of the input field."""
+        """Return the multipliers of the merged scores for these values of the input field."""
         ...
 
 
 class ReciprocalRank(msgspec.Struct, frozen=True):
-    """The sum of 1 / (k + rank) over the searches that found the row, each times the weight of the search, if any."""
+    """RRF: the sum of 1 / (k + rank) over the searches that found the row, optionally weighted per search."""
 
     k: float = RRF_K_DEFAULT
     merge: str = SUM
@@ -77,7 +77,7 @@ class ReciprocalRank(msgspec.Struct, frozen=True):
 
 
 class Weighted(msgspec.Struct, frozen=True):
-    """The weighted sum of the scores, made comparable where asked for, or where their directions differ."""
+    """The weighted sum of the scores. They are normalized on request, or if their directions differ."""
 
     weights: tuple[float, ...]
     normalises: bool = False
@@ -103,8 +103,11 @@ class Weighted(msgspec.Struct, frozen=True):
 
 
 class Decay(msgspec.Struct, frozen=True, kw_only=True):
-    """The score falls with the distance of a field's value from `origin`: not within `offset`, and at `scale` beyond it
-    to `decay`. `shape`: gauss, exp, or linear, which falls no further than to `decay`."""
+    """A ranker whose scores decay with the distance of a field's value from `origin`.
+
+    The factor is 1 within `offset`, and `decay` at `scale` beyond it. `shape` is gauss, exp or linear; linear never
+    falls below `decay`.
+    """
 
     shape: str
     origin: float
@@ -137,7 +140,7 @@ class Decay(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Best(msgspec.Struct, frozen=True):
-    """The best of the row's scores, each on a scale on which larger is better."""
+    """The best of a row's scores, after converting distances so that larger is better."""
 
     merge: str = MAX
     input_field_id: int = 0
@@ -155,8 +158,11 @@ class Best(msgspec.Struct, frozen=True):
 
 
 class ByModel(msgspec.Struct, frozen=True, kw_only=True):
-    """What a model says of how well a field's text answers the query. No `Ranker`: the rows must be known before the
-    model is asked, and it takes its time. `queries`: the text of each query of the search. `params`: which model."""
+    """Reranking by a model that scores a text field against the query.
+
+    This is not a `Ranker`, because the model call is slow and needs the rows first. `queries` has the text of each
+    query of the search, and `params` selects the model.
+    """
 
     queries: tuple[str, ...]
     params: dict[str, str]

@@ -1,4 +1,4 @@
-"""The types of functions of schemas. A new one is a module with a `contract.FunctionKind`, and a line here."""
+"""The registry of schema function types. To add one, implement `contract.FunctionKind` and list it here."""
 
 from __future__ import annotations
 
@@ -15,4 +15,4 @@ KINDS: Final[dict[int, FunctionKind]] = {
     FunctionType.TEXT_EMBEDDING: TextEmbedding(),
     FunctionType.MINHASH: MinHash(),
 }
-"""By their numbers."""
+"""Function types by their protobuf enum value."""

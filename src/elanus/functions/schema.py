@@ -1,4 +1,4 @@
-"""What the functions of a schema must satisfy, with Milvus's texts."""
+"""Validation of a schema's functions, with Milvus's error messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 
 
 def with_outputs_marked(schema: CollectionSchema) -> CollectionSchema:
-    """The schema with its functions checked, and those fields marked that they fill, whatever the client marked."""
+    """Validate the functions and return the schema with their output fields marked, even if the client did not."""
     used: set[str] = set()
     names: set[str] = set()
     for function in schema.functions:
@@ -36,7 +36,7 @@ def with_outputs_marked(schema: CollectionSchema) -> CollectionSchema:
 
 
 def check_names(function: FunctionSchema) -> None:
-    """Names of the function and of its fields: none empty, none twice."""
+    """Reject empty or duplicate names of a function and its fields."""
     name = function.name
     if not name:
         raise RequestError("function name cannot be empty")
@@ -59,7 +59,7 @@ def check_names(function: FunctionSchema) -> None:
 
 
 def check_function(schema: CollectionSchema, function: FunctionSchema) -> None:
-    """Its type and its fields."""
+    """Validate a function's type and fields."""
     kind = KINDS.get(function.function_type)
     if kind is None:
         raise RequestError("check function params with unknown function type")

@@ -1,7 +1,7 @@
-"""What a schema is after a change that its collection's rows live through, or why it cannot be changed so.
+"""Online schema changes: computes the new schema of a collection with rows, or rejects the change.
 
-Whatever comes gets ids that no field ever had. So rows that are there hold its default or nothing, also where a field
-of that name was dropped before: what files and logs still hold under an old id belongs to nobody.
+Field ids are never reused. So existing rows hold an added field's default or null even if a field of that name was
+dropped before, and values that files and the WAL still hold under an old id are ignored.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ CAPACITY: Final = "max_capacity"
 
 
 def changed_schema(schema: CollectionSchema, change: SchemaChange, properties: Mapping[str, str]) -> CollectionSchema:
-    """The schema after the change; `properties` are the collection's. BadParameterError, RequestError."""
+    """Return the schema after the change. `properties` are the collection's.
+
+    Raises BadParameterError or RequestError if the change is not allowed.
+    """
     match change:
         case AddFunctionField():
             return _with_function_field(schema, change)
@@ -54,7 +57,7 @@ def changed_schema(schema: CollectionSchema, change: SchemaChange, properties: M
 
 
 def index_of(schema: CollectionSchema, change: AddFunctionField | AddIndexedField, index_id: int) -> IndexDefinition:
-    """The index that comes with a field of the changed schema."""
+    """Return the definition of the index that is added together with a field."""
     name = change.field.name
     field = schema.field(name)
     check(field is not None, f"no field {name}")
@@ -62,7 +65,7 @@ def index_of(schema: CollectionSchema, change: AddFunctionField | AddIndexedFiel
     return IndexDefinition(index_id, change.index_name or name, field.field_id, name, change.index_params)
 
 
-# --- what comes -----------------------------------------------------------------------------------------------------
+# --- additions ------------------------------------------------------------------------------------------------------
 def _with_function_field(schema: CollectionSchema, change: AddFunctionField) -> CollectionSchema:
     function, field = change.function, change.field
     if function.output_field_names != (field.name,):
@@ -81,7 +84,7 @@ def _with_function_field(schema: CollectionSchema, change: AddFunctionField) -> 
 
 
 def _with_struct(schema: CollectionSchema, change: AddStruct) -> CollectionSchema:
-    """Rows that are there have no array, which is not an empty one."""
+    """Add a struct array. It is null, not empty, in existing rows."""
     if not change.struct.nullable:
         raise BadParameterError(
             f"added struct field must be nullable, please check it, field name = {change.struct.name}"
@@ -92,7 +95,7 @@ def _with_struct(schema: CollectionSchema, change: AddStruct) -> CollectionSchem
 
 
 def _with_part(schema: CollectionSchema, part: FieldSchema) -> CollectionSchema:
-    """Rows that are there have as many nulls in it as structs."""
+    """Add a sub-field to a struct array. It is null in every existing struct."""
     struct = next((one for one in schema.structs if one.name == part.struct_name), None)
     if struct is None:
         raise BadParameterError(f"struct array field not found: {part.struct_name}")
@@ -107,7 +110,7 @@ def _with_part(schema: CollectionSchema, part: FieldSchema) -> CollectionSchema:
 
 
 def with_fields(schema: CollectionSchema, fields: Sequence[FieldSchema]) -> CollectionSchema:
-    """The schema with further fields, numbered above all others and listed before the dynamic one."""
+    """Return the schema with these fields added, with new ids and before the dynamic field."""
     names = {*(field.name for field in schema.fields), *(struct.name for struct in schema.structs)}
     first = schema.next_field_id
     for field in fields:
@@ -121,13 +124,13 @@ def with_fields(schema: CollectionSchema, fields: Sequence[FieldSchema]) -> Coll
 
 
 def _checked(schema: CollectionSchema) -> CollectionSchema:
-    """By the rules for new collections, which know nothing of the dynamic field, and defaults as clients write them."""
+    """Validate the schema like that of a new collection: without the dynamic field, and with defaults as sent."""
     plain = msgspec.structs.replace(schema, fields=tuple(one for one in schema.fields if not one.is_dynamic))
     check_schema(with_shown_defaults(plain, DEFAULT_TIMEZONE))
     return schema
 
 
-# --- what goes ------------------------------------------------------------------------------------------------------
+# --- drops ----------------------------------------------------------------------------------------------------------
 def _without_field(schema: CollectionSchema, change: DropField, properties: Mapping[str, str]) -> CollectionSchema:
     if not change.name and not change.field_id:
         raise BadParameterError("field name is empty")
@@ -149,7 +152,7 @@ def _without_field(schema: CollectionSchema, change: DropField, properties: Mapp
 
 
 def _check_role(schema: CollectionSchema, field: FieldSchema, properties: Mapping[str, str]) -> None:
-    """Refuse a field that something needs."""
+    """Raise BadParameterError if the collection depends on this field."""
     roles = {
         "system": field.is_dynamic,
         "primary key": field.is_primary,
@@ -171,20 +174,21 @@ def _check_role(schema: CollectionSchema, field: FieldSchema, properties: Mappin
         raise BadParameterError(f"cannot drop the last sub-field of struct array field: {field.name}")
     if others and all(counting_part(schema, part) is not None for part in others):
         raise BadParameterError(
-            f"cannot drop {field.name}: by it elements are counted that were written before the other sub-fields came"
+            f"cannot drop {field.name}: this sub-field determines the element count of rows written before "
+            "the other sub-fields were added"
         )
     if not _keeps_a_vector(schema, (field,)):
         raise BadParameterError(f"cannot drop the last vector field: {field.name}")
 
 
 def _read_by(schema: CollectionSchema, function: FunctionSchema) -> set[str]:
-    """The function's inputs, and the fields that say how these are to be read."""
+    """Return the names of the function's inputs and of the fields that select their analyzer."""
     inputs = [field for field in schema.fields if field.name in function.input_field_names]
     return {*function.input_field_names, *filter(None, map(deciding_field, inputs))}
 
 
 def _keeps_a_vector(schema: CollectionSchema, gone: Sequence[FieldSchema]) -> bool:
-    """Whether a vector is left, if there was one among those that go."""
+    """Return whether a vector field remains after dropping `gone`, or none is dropped."""
     vectors = [field for field in gone if field.data_type.is_vector]
     return not vectors or len(vectors) < len(schema.vector_fields)
 

@@ -1,4 +1,4 @@
-"""All functions of one version of a schema, for whoever takes in rows or texts."""
+"""Applies the functions of one schema version to rows and query texts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from elanus.model.schema import CollectionSchema
 
 
 class SchemaFunctions:
-    """Each is made at first need."""
+    """The functions of one schema version, created on first use."""
 
     def __init__(self, schema: CollectionSchema, services: Services) -> None:
         self._schema = schema
@@ -21,21 +21,21 @@ class SchemaFunctions:
 
     @cached_property
     def all(self) -> tuple[FieldFunction, ...]:
-        """In the order of the schema."""
+        """All functions, in schema order."""
         schema = self._schema
         return tuple(KINDS[one.function_type].make(one, schema, self._services) for one in schema.functions)
 
     def filling(self, field_id: int) -> FieldFunction | None:
-        """The function whose output the field is."""
+        """Return the function that outputs this field, if any."""
         return next((function for function in self.all if field_id in function.output_ids), None)
 
     async def try_out(self) -> None:
-        """See `FieldFunction.try_out`."""
+        """Run each function once; see `FieldFunction.try_out`."""
         for function in self.all:
             await function.try_out()
 
     async def completed(self, batch: Batch) -> Batch:
-        """The rows with all outputs. A function whose outputs are there already is not asked."""
+        """Return the rows with all function outputs. Functions whose outputs are present are skipped."""
         if not self._schema.functions:
             return batch
         columns = dict(batch.columns)
@@ -45,7 +45,7 @@ class SchemaFunctions:
         return Batch(batch.row_count, columns)
 
     async def refilled(self, batch: Batch) -> Batch:
-        """The rows with outputs where they have none yet, since they were written before the function came."""
+        """Backfill the outputs of rows that were written before their function was added."""
         columns = dict(batch.columns)
         for function in self.all:
             valid = columns[function.output_ids[0]].valid
@@ -57,7 +57,7 @@ class SchemaFunctions:
 
 
 def _put(column: Column, rows: Rows, values: Column) -> Column:
-    """The column with other values in these rows; all rows have one then."""
+    """Return the column with `values` in these rows, which are its only nulls."""
     order = np.arange(len(column))
     order[rows] = len(column) + np.arange(len(rows))
     return concatenate([Column(column.values), values]).take(order)

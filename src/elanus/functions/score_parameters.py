@@ -1,8 +1,8 @@
-"""From what a client says about scoring to rankers and boosts, with Milvus's refusals.
+"""Parses a request's scoring functions into rankers and boosts, with Milvus's error messages.
 
-Functions come typed `Rerank`, with a parameter `reranker` that names the kind. `boost` acts on each segment's hits, at
-most one of the others on the merged hits. The older form of a hybrid search, a strategy and its JSON parameters, is
-turned into the same rankers.
+These functions have the type `Rerank` and a parameter `reranker` that selects the kind. `boost` functions apply to each
+segment's hits, and at most one other function to the merged hits. The legacy form of a hybrid search, a strategy with
+JSON parameters, maps to the same rankers.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ SHAPES: Final = ("gauss", "linear", "exp")
 
 
 def ranker_of(score: FunctionScore, schema: CollectionSchema, query_count: int) -> AnyRanker | None:
-    """The one function that ranks merged hits; None where there are only boosts."""
+    """Return the ranker for the merged hits, or None if there are only boosts."""
     found: AnyRanker | None = None
     for function in score.functions:
         ranker = _ranker(function, schema, query_count)
@@ -49,7 +49,7 @@ def ranker_of(score: FunctionScore, schema: CollectionSchema, query_count: int) 
 
 
 def kind_of(function: FunctionSchema) -> str:
-    """The function's `reranker`, in lower case."""
+    """Return the function's `reranker` parameter in lower case."""
     return lowered(function.params).get("reranker", "").lower()
 
 
@@ -99,7 +99,7 @@ def _listed(function: FunctionSchema) -> str:
 
 
 def _number(params: Mapping[str, str], key: str, default: float | None = None) -> float | None:
-    """A number; `default` where it is not given."""
+    """Return a numeric parameter, or `default` if it is missing."""
     text = params.get(key)
     if text is None:
         return default
@@ -127,7 +127,7 @@ def _reciprocal_rank(
 
 
 def _reciprocal(k: float | None, weights: Any, text: str) -> ReciprocalRank:
-    """`text`: the weights as written; there may be none."""
+    """Validate and build an RRF ranker. `text` is the original form of the optional weights, for errors."""
     if k is None or not 0 < k < RRF_K_MAX:
         raise RequestError(f"the rank params k should be in range (0, {RRF_K_MAX})")
     return ReciprocalRank(k, weights=_checked_weights(weights, text))
@@ -155,7 +155,7 @@ def _listed_weights(text: str) -> Any:
 
 
 def _checked_weights(weights: Any, text: str) -> tuple[float, ...]:
-    """One for each search; `text` is what was written."""
+    """Validate the per-search weights. `text` is their original form, for errors."""
     if not isinstance(weights, list) or not all(_is_number(weight) for weight in weights):
         raise RequestError(f"parse weights param failed, weight should be []float, bug got: {text}")
     if not all(0 <= weight <= 1 for weight in weights):
@@ -168,7 +168,7 @@ def _is_number(value: object) -> bool:
 
 
 def legacy_ranker(rank_params: Mapping[str, str]) -> AnyRanker:
-    """The ranker of `strategy` and `params` of a hybrid search; reciprocal ranks where nothing is said."""
+    """Return the ranker for a hybrid search's `strategy` and `params`. The default is RRF."""
     strategy = rank_params.get("strategy")
     if strategy is None:
         return ReciprocalRank()
@@ -198,7 +198,7 @@ def legacy_ranker(rank_params: Mapping[str, str]) -> AnyRanker:
 
 
 def check_search_count(ranker: AnyRanker | None, count: int) -> None:
-    """Refuse weights whose number is not that of the searches."""
+    """Raise BadParameterError unless the ranker has no weights or one per search."""
     weights = ranker.weights if isinstance(ranker, Weighted | ReciprocalRank) else ()
     if weights and len(weights) != count:
         raise BadParameterError(
@@ -206,7 +206,7 @@ def check_search_count(ranker: AnyRanker | None, count: int) -> None:
         )
 
 
-# --- one field, or a model ------------------------------------------------------------------------------------------
+# --- decay and model rerankers --------------------------------------------------------------------------------------
 def _decay(function: FunctionSchema, inputs: Sequence[FieldSchema], params: Mapping[str, str]) -> Decay:
     if len(inputs) != 1:
         raise RequestError(f"decay function only supports single input, but gets [{_listed(function)}] input")
@@ -269,7 +269,7 @@ def _by_model(function: FunctionSchema, inputs: Sequence[FieldSchema], query_cou
 
 # --- boosts ---------------------------------------------------------------------------------------------------------
 def boosting_of(score: FunctionScore, schema: CollectionSchema, seed: int) -> Boosting | None:
-    """The boosts among the functions; `seed` is for random scores that name none."""
+    """Return the boosts among the functions, if any. `seed` is the default seed of random scores."""
     boosts = tuple(_boost(function, schema, seed) for function in score.functions if kind_of(function) == "boost")
     if not boosts:
         return None

@@ -1,7 +1,7 @@
-"""Scores of different metrics made comparable: larger is better, and near 0 to 1.
+"""Normalizes the scores of different metrics to about 0 to 1, where larger is better.
 
-The formulas are Milvus's, with one exception: Milvus takes every metric but COSINE, IP and BM25 for a distance, and so
-puts the best hits of MAX_SIM, whose larger scores are better, last. Here they count as the inner products they are.
+The formulas are Milvus's, with one exception. Milvus treats every metric except COSINE, IP and BM25 as a distance, and
+so ranks the best hits of MAX_SIM last. Here MAX_SIM is normalized as an inner product.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ Scores = npt.NDArray[np.float32]
 
 
 def is_similarity(metric: Metric) -> bool:
-    """Whether rerankers take larger scores of the metric for better."""
+    """Return whether larger scores of this metric are better."""
     return metric.larger_is_better
 
 
 def are_mixed(metrics: Sequence[Metric]) -> bool:
-    """Whether of some metrics larger scores are better and of others smaller ones."""
+    """Return whether the metrics include both similarities and distances."""
     return len({is_similarity(metric) for metric in metrics}) > 1
 
 
 def normalised(scores: Scores, metric: Metric) -> Scores:
-    """Every metric on one scale, larger is better."""
+    """Map scores to a common scale on which larger is better."""
     exact = scores.astype(np.float64)
     match metric:
         case Metric.COSINE:
@@ -43,5 +43,5 @@ def normalised(scores: Scores, metric: Metric) -> Scores:
 
 
 def turned(scores: Scores, metric: Metric) -> Scores:
-    """Similarities as they are, distances on the scale of `normalised`: larger is better."""
+    """Normalize distances so that larger is better. Similarities are unchanged."""
     return scores if is_similarity(metric) else normalised(scores, metric)

@@ -1,4 +1,4 @@
-"""Text embedding: a vector for each text, from the model that the function's parameters name."""
+"""The text embedding function: computes a vector for each text with the model that its parameters select."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from elanus.model.types import DataType
 
 
 class TextEmbedding:
-    """The type itself."""
+    """The text embedding function type."""
 
     def check(self, function: FunctionSchema, inputs: Sequence[FieldSchema], outputs: Sequence[FieldSchema]) -> None:
-        """One text, one dense vector, and a provider that is known."""
+        """Require one text input, one dense vector output and a known provider."""
         if len(outputs) != 1 or outputs[0].data_type not in (DataType.FLOAT_VECTOR, DataType.INT8_VECTOR):
             raise RequestError("TextEmbedding function output field must be a FloatVector or Int8Vector field")
         if len(inputs) != 1 or inputs[0].data_type not in (DataType.VARCHAR, DataType.TEXT):
@@ -34,7 +34,6 @@ class TextEmbedding:
         asked_dimension(function.params, outputs[0])
 
     def make(self, function: FunctionSchema, schema: CollectionSchema, services: Services) -> FieldFunction:
-        """See `EmbeddedText`."""
         text, vector = (
             next(field for field in schema.fields if field.name == name)
             for name in (*function.input_field_names, *function.output_field_names)
@@ -43,8 +42,10 @@ class TextEmbedding:
 
 
 class EmbeddedText:
-    """Fills the field `vector` from the field `text`. Its model is looked for at first need, so that one that cannot be
-    used hinders nobody who brings vectors."""
+    """A text embedding function, which fills the field `vector` from the field `text`.
+
+    The model is resolved on first use, so an unusable model does not affect clients that supply their own vectors.
+    """
 
     def __init__(self, function: FunctionSchema, text: FieldSchema, vector: FieldSchema, services: Services) -> None:
         self._params = function.params
@@ -58,17 +59,15 @@ class EmbeddedText:
         return self._models.embedder(self._params, self._vector)
 
     async def try_out(self) -> None:
-        """One call of the model, which also shows its dimension."""
+        """Call the model once, which also checks its dimension."""
         await self._embedder.embed(pa.array(["check"], pa.large_string()))
 
     async def outputs(self, inputs: Mapping[int, Column]) -> Mapping[int, Column]:
-        """See the contract."""
         texts = inputs[self.input_ids[0]].values
         _refuse_empty(texts, "input data")
         return {self.output_ids[0]: Column(await self._embedder.embed(texts))}
 
     async def queries(self, texts: Sequence[str], params: Mapping[str, str]) -> np.ndarray:
-        """See the contract."""
         column = pa.array(texts, pa.large_string())
         _refuse_empty(column, "queries")
         return await self._embedder.embed_queries(column)

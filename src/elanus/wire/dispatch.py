@@ -1,10 +1,10 @@
-"""Calls of `wire.table`, made for whoever sent them: measured, carried to their end, their failures told.
+"""Runs the calls of `wire.rpc_table`: access control, quotas, metrics and error handling.
 
-- Every refusal goes out as a `Status` in the call's own response type; only bytes that are no request have none.
-- `Calls.answer` is the one place that catches every exception: the client reads a generic text with code 5, the
-  exception itself goes to the `report` callback, whose owner decides whether the role goes on. So does a broken
-  invariant, though its text is told to the client, too.
-- A call that changes something runs to its end once it has begun, whatever becomes of its client.
+- Every error is returned as a `Status` in the call's own response type. Only an unparsable request gets none.
+- `Calls.answer` is the one place that catches every exception. The client gets a generic message with code 5, and the
+  exception goes to the `report` callback, whose owner decides whether the role keeps running. A broken invariant is
+  reported too, but its message also goes to the client.
+- A mutating call runs to completion once it has started, even if its client disconnects.
 """
 
 from __future__ import annotations
@@ -32,33 +32,33 @@ from elanus.wire.status import INTERNAL_CODE, in_response, internal_status, stat
 
 T = TypeVar("T")
 Report: TypeAlias = Callable[[BaseException], None]
-"""Told of every exception that no role expected, and of every broken invariant."""
+"""Called with every unexpected exception and every broken invariant."""
 Observe: TypeAlias = Callable[[str, int, float], None]
-"""Told of every answered call: name, Milvus code (0 success), seconds."""
+"""Called for every completed call with its name, its Milvus code (0: success) and its duration in seconds."""
 ANALYZED_BYTE_COST: Final = 500
-"""Of taking a byte of text apart, in bytes that are encoded."""
+"""Cost of tokenizing one byte of text, relative to encoding one byte."""
 _DECODED_BYTE_US: Final = 0.004
-"""Decoding a byte of a request: most are copied, strings become objects."""
+"""Cost of decoding one byte of a request. Most bytes are copied; strings become objects."""
 
 
 class Gate(Protocol):
-    """Where access control stands: every call passes here before it is looked at, and before it is made."""
+    """The access control hook. A call is authenticated before it is decoded and authorized before it runs."""
 
     async def identify(self, caller: Caller) -> str:
-        """The user who calls. CallerError for whoever is none."""
+        """Return the authenticated user's name. Raises CallerError if authentication fails."""
         ...
 
     async def check(self, user: str, call: Call, request: Any) -> None:
-        """Return if the user may make the call, or raise a CallerError."""
+        """Raise CallerError unless the user may make the call."""
         ...
 
     def seen(self, user: str, call: Call, reply: Any) -> Any:
-        """What of the reply the user may see."""
+        """Return the reply without the entries that the user may not see."""
         ...
 
 
 class Calls:
-    """The table, bound to a frontend. Without a gate everybody may do everything, and nobody is asked for a name."""
+    """The RPC table bound to a `Frontend`. Without a gate there is no authentication or authorization."""
 
     def __init__(self, frontend: Frontend, runtime: Runtime, *, report: Report, observe: Observe) -> None:
         self.gate: Gate | None = None
@@ -67,7 +67,7 @@ class Calls:
         self._report = report
         self._observe = observe
         self._running: set[asyncio.Future[Any]] = set()
-        """What goes on without its client."""
+        """Mutating calls in progress, which continue if their client disconnects."""
         catalogue = messages().methods
         self._status_numbers = {
             name: status_field(catalogue[name].response) or 0 for name in CALLS if name in catalogue
@@ -75,16 +75,18 @@ class Calls:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Those that the installed messages have."""
+        """Names of the calls that the installed message definitions include."""
         return tuple(self._status_numbers)
 
     async def identify(self, caller: Caller) -> str:
-        """The user who calls; empty where nobody asks. CallerError."""
+        """Return the authenticated user, or "" without access control. Raises CallerError."""
         return "" if self.gate is None else await self.gate.identify(caller)
 
     async def answer(self, name: str, data: bytes, caller: Caller) -> bytes | None:
-        """The response to a request; None for bytes that are no such request. Raises nothing but cancellation and, for
-        callers who may not, CallerError."""
+        """Return the encoded response, or None if the request cannot be parsed.
+
+        Raises only CancelledError, and CallerError if the caller is not authenticated or authorized.
+        """
         call, request, code = CALLS[name], None, 0
         started_s = self._runtime.clock.monotonic_s()
         try:
@@ -118,7 +120,7 @@ class Calls:
             self._observe(name, code, self._runtime.clock.monotonic_s() - started_s)
 
     async def _handle(self, call: Call, request: Any, user: str) -> Any:
-        """The reply, if whoever calls may make the call and there is quota left for it."""
+        """Check privileges and quota, run the call, and return the filtered reply."""
         if self.gate is not None:
             await self.gate.check(user, call, request)
             if call.sign is not None:
@@ -134,11 +136,11 @@ class Calls:
         return in_response(self._status_numbers[call.name], status_of(error))
 
     async def perform(self, caller: Caller, name: str, request: Any) -> Any:
-        """The reply value to a request value; raises what the roles raise, and CallerError."""
+        """Run a call on a decoded request and return its reply. Raises the roles' errors and CallerError."""
         return await self.make(caller, CALLS[name], request)
 
     async def make(self, caller: Caller, call: Call, request: Any) -> Any:
-        """The same of a call that need not stand in the table."""
+        """Like `perform`, for a call that need not be in the table."""
         code = INTERNAL_CODE
         started_s = self._runtime.clock.monotonic_s()
         try:
@@ -154,7 +156,7 @@ class Calls:
             self._observe(call.name, code, self._runtime.clock.monotonic_s() - started_s)
 
     async def exchange(self, caller: Caller, name: str, fields: dict[str, Any], database: str) -> Any:
-        """The response message to a request message of these fields; raises its status as an error."""
+        """Run a call on a request message built from `fields`, and return the response message. Raises on failure."""
         method = messages().methods[name]
         try:
             message = method.request(**fields)
@@ -165,7 +167,7 @@ class Calls:
         return method.response.FromString(call.encode(request, await self.perform(caller, name, request)))
 
     async def to_its_end(self, name: str, work: Coroutine[Any, Any, T]) -> T:
-        """The outcome of `work`, which goes on when whoever waits for it is cancelled."""
+        """Return the result of `work`, which is shielded from the caller's cancellation."""
         outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._running.add(outcome)
         outcome.add_done_callback(self._running.discard)
@@ -173,7 +175,7 @@ class Calls:
         return await asyncio.shield(outcome)
 
     async def finish(self, within_s: float) -> None:
-        """Wait for what runs on without its client."""
+        """Wait up to `within_s` for the mutating calls in progress."""
         if self._running and within_s > 0:
             await asyncio.wait(self._running, timeout=within_s)
 
@@ -189,7 +191,7 @@ class AnswerTooLargeError(RequestError):
 
 
 def too_large(size_bytes: int) -> str:
-    """What is told of an oversized request. The first words are those of gRPC in Go, which clients of Milvus know."""
+    """Return the error text for an oversized request. It starts like grpc-go's, which Milvus clients recognize."""
     return (
         f"grpc: received message larger than max ({size_bytes} vs. {REQUEST_BYTES_MAX}): "
         f"a request may hold {REQUEST_BYTES_MAX // MIB} MiB; split it, an insert into several of fewer rows"
@@ -197,7 +199,7 @@ def too_large(size_bytes: int) -> str:
 
 
 def _column_bytes(reply: Any) -> int:
-    """Bytes of the columns in a reply, or how many take as long."""
+    """Estimate the encoding cost of a reply as a number of column bytes."""
     match reply:
         case SearchReply():
             return reply.keys.nbytes + reply.scores.nbytes + sum(field.column.nbytes for field in reply.fields)
@@ -211,8 +213,7 @@ def _column_bytes(reply: Any) -> int:
 
 
 async def _settle(outcome: asyncio.Future[T], work: Coroutine[Any, Any, T]) -> None:
-    """What `work` comes to, told to the future; nothing is raised here, so that it is nobody's failure but its
-    caller's."""
+    """Run `work` and pass its outcome to the future, so that an exception fails the caller and not this task."""
     try:
         result = await work
     except asyncio.CancelledError:

@@ -1,4 +1,4 @@
-"""Errors as Milvus's `Status` message, in the response type of the call that failed."""
+"""Encodes errors as Milvus's `Status` message, inside the response type of the failed call."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ _LEGACY_CODES: Final = {
     905: 46,
     1100: 5,
 }
-"""The deprecated `error_code` that goes with a code; all others are UnexpectedError."""
+"""The deprecated `error_code` for each code. All others map to UnexpectedError."""
 
 
 def legacy_code(code: int) -> int:
-    """The deprecated `error_code` for a merr code."""
+    """Return the deprecated `error_code` for a Milvus error code."""
     return _LEGACY_CODES.get(code, _UNEXPECTED_ERROR)
 
 
 def status_of(error: ElanusError) -> Any:
-    """The `Status` that tells this error."""
+    """Return the `Status` for an error."""
     status = messages().Status(
         code=error.code,
         error_code=legacy_code(error.code),
@@ -60,7 +60,7 @@ def status_of(error: ElanusError) -> Any:
 
 
 def internal_status() -> Any:
-    """What a client reads when the server met a fault of its own; the fault itself goes to the supervisor."""
+    """Return the generic `Status` for an internal error. The exception itself goes to the supervisor."""
     return messages().Status(
         code=INTERNAL_CODE, error_code=_UNEXPECTED_ERROR, reason=INTERNAL_TEXT, detail=INTERNAL_TEXT
     )
@@ -73,7 +73,7 @@ def missing_collection_text(request: CollectionRequest) -> str:
 
 
 def describe_status_of(request: CollectionRequest | None, error: ElanusError) -> Any:
-    """DescribeCollection's own text for a missing collection, by which clients' has_collection knows it."""
+    """Return DescribeCollection's `Status`. Clients' `has_collection` matches its text for a missing collection."""
     status = status_of(error)
     if isinstance(error, CollectionNotFoundError) and request is not None:
         text = missing_collection_text(request)
@@ -82,7 +82,7 @@ def describe_status_of(request: CollectionRequest | None, error: ElanusError) ->
 
 
 def status_field(response: Any) -> int | None:
-    """Number of the `Status` field in a response class; 0 when the response is a Status itself, None without one."""
+    """Return the number of a response's `Status` field; 0 if the response is a `Status`, None if it has none."""
     descriptor = response.DESCRIPTOR
     if descriptor.full_name == STATUS:
         return 0
@@ -93,6 +93,6 @@ def status_field(response: Any) -> int | None:
 
 
 def in_response(number: int, status: Any) -> bytes:
-    """A serialized response that holds nothing but this status."""
+    """Serialize a response that contains only this status."""
     serialized: bytes = status.SerializeToString()
     return writer.chunk(number, serialized) if number else serialized

@@ -119,7 +119,7 @@ class Player:
     async def change_parts(self) -> None:
         """A further part is null in all elements that are there, also if it was there before."""
         if self.has_end:
-            await refused(self.change(DropField("clips[start]")), BadParameterError, "by it elements are counted")
+            await refused(self.change(DropField("clips[start]")), BadParameterError, "determines the element count")
             await self.change(DropField("clips[end]"))
             self.client.fields = self.client.fields[:-1]
             self.rows = {key: {name: row[name] for name in row if name != END.name} for key, row in self.rows.items()}

@@ -1,1 +1,1 @@
-"""Kernels of functions, in two forms each; see `base.kernel`."""
+"""Numba kernels of the functions, each with a NumPy fallback; see `base.jit`."""

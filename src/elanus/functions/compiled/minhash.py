@@ -1,5 +1,4 @@
-"""The numbers of MinHash signatures: of each text the smallest that its shingles become under one permutation after the
-other."""
+"""The MinHash kernel: for each text and permutation, the minimum permuted hash of the text's shingles."""
 
 from __future__ import annotations
 
@@ -16,15 +15,18 @@ _LOW: Final = np.uint64(0xFFFFFFFF)
 
 
 class Permutations(NamedTuple):
-    """The i-th makes of a hash h the low 32 bits of factors[i] * h + addends[i], which wraps at 64 bits and is then
-    folded once by 2^61 - 1."""
+    """The hash permutations of MinHash.
+
+    Permutation i maps a hash h to the low 32 bits of factors[i] * h + addends[i], which wraps at 64 bits and is then
+    reduced modulo 2^61 - 1.
+    """
 
     factors: Uints64
     addends: Uints64
 
 
 def smallest_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
-    """The reference: permutation by permutation."""
+    """Compute the signatures with NumPy, one permutation at a time. The fallback for `smallest`."""
     found = np.full((len(offsets) - 1, len(permutations.factors)), _LOW, np.uint32)
     filled = np.flatnonzero(np.diff(offsets))
     if len(filled):
@@ -38,7 +40,7 @@ def smallest_numpy(hashes: Uints64, offsets: Ints64, permutations: Permutations)
 
 @kernel(smallest_numpy)
 def smallest(hashes: Uints64, offsets: Ints64, permutations: Permutations) -> Uints32:
-    """Those of text i are of its hashes[offsets[i]:offsets[i + 1]]; all bits are set where it has none."""
+    """Return each text's signature. Text i has hashes[offsets[i]:offsets[i + 1]]; without any, all bits are set."""
     found = np.empty((len(offsets) - 1, len(permutations.factors)), np.uint32)
     for text in range(len(offsets) - 1):
         for place in range(len(permutations.factors)):

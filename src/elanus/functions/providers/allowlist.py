@@ -1,8 +1,8 @@
-"""What the operator lets models be: the addresses that a schema or a search may name, and the keys that providers want.
+"""The operator's policy for model providers: the allowed endpoints and the API keys.
 
-Whoever may create a collection writes the functions in its schema. So an address in one is called only where the
-operator lists its origin, and a function names a key without ever seeing it. A provider's own address, which stands in
-this package, needs no leave: without a key nobody is served there.
+Any user who can create a collection can define functions in its schema. So an endpoint in a schema or search is called
+only if the operator has allowed its origin, and a function refers to a key by name without seeing it. The built-in
+provider endpoints need no allowlist entry, because they serve no request without a key.
 """
 
 from __future__ import annotations
@@ -20,15 +20,18 @@ _OLDER_PREFIX: Final = "MILVUSAI_"
 
 @dataclass(frozen=True, slots=True)
 class Allowance:
-    """What the operator allows. `keys`: by the name of a provider, or one that functions give as `credential`, the
-    parts of a key. Keys show in no representation of it."""
+    """The allowed origins and the credentials.
+
+    `keys` maps a provider's name, or a name that functions pass as `credential`, to the parts of a key. Secrets are
+    excluded from the repr.
+    """
 
     origins: frozenset[str] = frozenset()
     keys: Mapping[str, Mapping[str, str]] = field(default_factory=dict, repr=False)
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def named_address(self, text: str) -> Address:
-        """An address that came with a schema or a request, if it may be called. RequestError."""
+        """Parse an endpoint from a schema or request. Raises RequestError if it is invalid or not allowed."""
         try:
             address = parse_address(text)
         except ValueError:
@@ -41,9 +44,11 @@ class Allowance:
         return address
 
     def key(self, provider: str, credential: str, parts: Mapping[str, str]) -> dict[str, str]:
-        """The parts of a key, by name: those that functions call `credential`, or else the provider's own. `parts` says
-        which environment variable holds each where the operator's file has none. A part that is nowhere is empty;
-        RequestError for a credential that is nowhere."""
+        """Return the parts of the key named `credential`, or else of the provider's default key.
+
+        `parts` maps each part to the environment variable to use if the keys file has no entry. A missing part is
+        empty. Raises RequestError for an unknown `credential`.
+        """
         if credential and credential not in self.keys:
             raise RequestError(f"credential [{credential}] is not in the file of the server's setting models.keys_file")
         known = self.keys.get(credential or provider)

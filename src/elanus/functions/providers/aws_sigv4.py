@@ -1,4 +1,4 @@
-"""Signatures of AWS requests, version 4: a chain of HMACs over the request shows that its sender has the secret key."""
+"""AWS Signature Version 4, which proves possession of the secret key with a chain of HMACs over the request."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ _ALGORITHM = "AWS4-HMAC-SHA256"
 
 
 def aws_signer(clock: Clock, key_id: str, secret: str, region: str, service: str) -> Sign:
-    """The headers that sign a POST of JSON to an address without a query."""
+    """Return a function that computes the signature headers of a JSON POST to a URL without a query."""
 
     def sign(url: str, body: bytes) -> Mapping[str, str]:
         moment = datetime.fromtimestamp(clock.now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
         parts = urlsplit(url)
         headers = {"content-type": "application/json", "host": parts.netloc, "x-amz-date": moment}
         signed = ";".join(headers)
-        # The path is escaped once more than it is sent.
+        # SigV4 escapes the already escaped path a second time.
         lines = ["POST", quote(parts.path), "", *(f"{name}:{value}" for name, value in headers.items()), "", signed]
         request = "\n".join([*lines, hashlib.sha256(body).hexdigest()])
         scope = f"{moment[:8]}/{region}/{service}/aws4_request"

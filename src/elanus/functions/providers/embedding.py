@@ -1,6 +1,6 @@
-"""How each provider is asked for the vectors of texts, and where its answer has them.
+"""The request and response formats of each embedding provider.
 
-The forms are those of the providers' public interfaces; parameters, batch sizes and variables of keys are Milvus's.
+The formats follow the providers' public APIs. Parameter names, batch sizes and key variables match Milvus's.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ from elanus.model.types import DataType
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingForm:
-    """`body`: of some texts, and whether they are queries. `rows`: of an answer the vectors, each a JSON list, in the
-    order of the texts."""
+    """A provider's embedding API.
+
+    `body` builds a request from texts and whether they are queries. `rows` extracts the vectors from a response, as
+    JSON lists in the order of the texts.
+    """
 
     endpoint: Endpoint
     body: Callable[[Sequence[str], bool], object]
@@ -32,18 +35,18 @@ class EmbeddingForm:
 
 
 class Output(msgspec.Struct, frozen=True):
-    """The vectors that are wanted. `dimension` is 0 where the function does not ask for one."""
+    """The requested vector type. `dimension` is 0 for the model's default."""
 
     data_type: DataType
     dimension: int
 
     @property
     def kind(self) -> str:
-        """As those providers call it that have several."""
+        """The type's name at providers that offer several."""
         return "int8" if self.data_type is DataType.INT8_VECTOR else "float"
 
 
-# --- one list of items, as OpenAI has it ----------------------------------------------------------------------------
+# --- OpenAI-style responses -----------------------------------------------------------------------------------------
 class _Item(msgspec.Struct):
     embedding: msgspec.Raw
     index: int = 0
@@ -98,7 +101,7 @@ def _voyageai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     return EmbeddingForm(endpoint, body, _item_rows)
 
 
-# --- forms of their own ---------------------------------------------------------------------------------------------
+# --- provider-specific formats --------------------------------------------------------------------------------------
 class _CohereAnswer(msgspec.Struct):
     embeddings: dict[str, list[msgspec.Raw]]
 
@@ -171,7 +174,7 @@ def _tei(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
 
 
 def tei_truncation(wanted: Wanted) -> dict[str, Any]:
-    """What Text Embeddings Inference is told of texts that are too long for the model."""
+    """Return the truncation options for Text Embeddings Inference."""
     direction = wanted.params.choice("truncation_direction", ("Left", "Right"))
     return {"truncate": wanted.params.truth("truncate"), **without_empty({"truncation_direction": direction})}
 
@@ -190,7 +193,7 @@ def _huggingface(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
 
 
 def huggingface_endpoint(wanted: Wanted, task: str, batch: int) -> Endpoint:
-    """Where Hugging Face's own inference does the task with the model, whose name is a path."""
+    """Return the Hugging Face inference endpoint for the task. The model name becomes part of the path."""
     if wanted.params.text("hf_provider", "hf-inference") != "hf-inference":
         raise RequestError("Hugging Face hf_provider only supports hf-inference")
     if not {"", ".", ".."}.isdisjoint(wanted.model.split("/")):
@@ -241,7 +244,7 @@ _VERTEX_TASKS: Final = {
     "CODE_RETRIEVAL": ("RETRIEVAL_DOCUMENT", "CODE_RETRIEVAL_QUERY"),
     "STS": ("SEMANTIC_SIMILARITY", "SEMANTIC_SIMILARITY"),
 }
-"""What Vertex AI calls the texts of a task: those that are stored, and those that are searched for."""
+"""For each task, Vertex AI's task types for stored documents and for queries."""
 
 
 def _vertexai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:

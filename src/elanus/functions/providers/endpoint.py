@@ -1,4 +1,4 @@
-"""Where a function's provider is asked, and as whom: of the function's parameters and what the operator allows."""
+"""Resolves a provider's endpoint and credentials from a function's parameters and the operator's allowlist."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from elanus.functions.providers.retries import Provider
 from elanus.model.errors import RequestError
 
 API_KEY: Final = "apikey"
-"""The part that most keys consist of, by its name in the operator's file."""
+"""Name of the only part of most keys in the operator's keys file."""
 _HOST_PART: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """An address of a provider. `batch`: texts that one call may have."""
+    """A provider's URL and authentication. `batch` is the maximum number of texts per call."""
 
     provider: Provider
     url: str
@@ -30,12 +30,12 @@ class Endpoint:
     sign: Sign | None = field(default=None, repr=False)
 
     def post(self, body: object) -> Post:
-        """A call with this body."""
+        """Return a request with this body."""
         return Post(self.url, self.headers, body, self.sign)
 
 
 class Wanted:
-    """What a function wants of its provider."""
+    """A function's provider configuration."""
 
     def __init__(self, provider: str, params: Mapping[str, str], allowance: Allowance) -> None:
         self.provider = provider
@@ -44,24 +44,24 @@ class Wanted:
 
     @property
     def model(self) -> str:
-        """The model that it names."""
+        """The configured model name."""
         return self.params.text("model_name")
 
     @property
     def named_address(self) -> str:
-        """The address that it names; empty: the provider's own."""
+        """The configured endpoint; empty for the provider's default."""
         return self.params.text("endpoint") or self.params.text("url")
 
     def optional_key(self) -> str:
-        """A key for a server of the user's own, which may want none."""
+        """Return the API key for a self-hosted server, or "" if there is none."""
         return self._key({API_KEY: f"MILVUS_{self.provider.upper()}_API_KEY"})[API_KEY]
 
     def key(self, variable: str) -> str:
-        """The provider's key, which the environment has under that name if the operator's file has none."""
+        """Return the provider's API key from the keys file, or else from the environment `variable`."""
         return self.key_parts({API_KEY: variable})[API_KEY]
 
     def key_parts(self, parts: Mapping[str, str]) -> dict[str, str]:
-        """The same for keys of several parts: the variable of each. RequestError names one that is missing."""
+        """Like `key`, for a key of several parts, each with its variable. Raises RequestError if one is missing."""
         found = self._key(parts)
         for part, variable in parts.items():
             if not found[part]:
@@ -74,30 +74,33 @@ class Wanted:
         return self._allowance.key(self.provider, self.params.text("credential"), parts)
 
     def host_part(self, name: str, default: str = "") -> str:
-        """A parameter that becomes a part of the provider's host, and can lead to no other."""
+        """Return a parameter for use as a host name label, validated so that it cannot select another host."""
         text = self.params.text(name, default)
         if not _HOST_PART.fullmatch(text):
             raise RequestError(f"[{name} param's value: {text}] is not valid")
         return text
 
     def address(self, own_url: str) -> Address:
-        """The provider's own, or the one that the function names, if the operator allows it."""
+        """Return the configured endpoint, which must be allowed, or else the provider's default `own_url`."""
         own = parse_address(own_url)
         return self.address_named(own.target) if self.named_address else own
 
     def address_named(self, own_target: str) -> Address:
-        """The same of a provider without an address of its own."""
+        """Return the configured endpoint, which must be allowed, completed with the provider's path."""
         return joined(self._allowance.named_address(self.named_address), own_target)
 
     def endpoint(self, address: Address, batch: int, key: str) -> Endpoint:
-        """At that address, with the key as most providers take it."""
+        """Return an endpoint that sends the key as a bearer token."""
         headers = {"Authorization": f"Bearer {key}"} if key else {}
         return Endpoint(Provider(self.provider, address.origin, (key,) if key else ()), address.url, batch, headers)
 
 
 def joined(named: Address, own_target: str) -> Address:
-    """What is called at a named address: where it has no path, the provider's own; where it ends like that, itself;
-    else what is below it (https://example.org/v1 becomes https://example.org/v1/embeddings)."""
+    """Complete a configured address with the provider's path.
+
+    An address without a path gets the whole path. One with a query, or that already ends in the last component, is
+    unchanged. Any other gets that component appended: https://example.org/v1 becomes https://example.org/v1/embeddings.
+    """
     path, _, query = named.target.partition("?")
     last = own_target.partition("?")[0].rpartition("/")[2]
     if query or path.endswith(f"/{last}"):
@@ -106,5 +109,5 @@ def joined(named: Address, own_target: str) -> Address:
 
 
 def without_empty(body: Mapping[str, Any]) -> dict[str, Any]:
-    """What has a value: providers take an empty one for a wish, or refuse it."""
+    """Drop empty values, which providers would either take literally or reject."""
     return {name: value for name, value in body.items() if value not in (None, "", 0)}

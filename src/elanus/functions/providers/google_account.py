@@ -1,4 +1,4 @@
-"""Access to Google Cloud by a service account, whose key buys tokens of an hour."""
+"""Google Cloud authentication with a service account key, which is exchanged for one-hour access tokens."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _TOKEN_S_MAX: Final = 10.0
 
 
 def google_signer(account: str) -> Sign:
-    """The header that names who calls. `account`: the service account's JSON in Base64, or the path of its file."""
+    """Return a function that computes the Authorization header. `account` is the key's JSON in Base64, or its path."""
     held: list[Any] = []
 
     def sign(url: str, body: bytes) -> Mapping[str, str]:
@@ -45,12 +45,14 @@ def _credentials(account: str) -> Any:
             return make.from_service_account_info(parts, scopes=_SCOPES)
         return make.from_service_account_file(account, scopes=_SCOPES)
     except (OSError, ValueError):
-        # What the errors say may show a part of the key.
-        raise RequestError("the server's key for vertexai is no service account, nor the path of its file") from None
+        # The library's errors may quote part of the key.
+        raise RequestError(
+            "the server's key for vertexai is neither a service account key nor the path of one"
+        ) from None
 
 
 def _refresh(credentials: Any) -> None:
-    """Buy a new token."""
+    """Fetch a new access token."""
     import urllib3
     from google.auth.exceptions import GoogleAuthError
     from google.auth.transport.urllib3 import Request
@@ -58,4 +60,6 @@ def _refresh(credentials: Any) -> None:
     try:
         credentials.refresh(Request(urllib3.PoolManager(timeout=_TOKEN_S_MAX)))
     except GoogleAuthError as error:
-        raise FunctionUnavailableError(f"call service failed, Google gives no token: {type(error).__name__}") from None
+        raise FunctionUnavailableError(
+            f"call service failed, could not get a Google access token: {type(error).__name__}"
+        ) from None

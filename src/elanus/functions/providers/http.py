@@ -1,7 +1,7 @@
-"""The way to providers: one POST at a time, on threads of its own, over connections that are kept.
+"""The HTTP client for providers: blocking POSTs on a dedicated thread pool, over pooled connections.
 
-A redirect is an answer, never followed: it would lead past what the operator allows. Proxies are those of the usual
-variables (https_proxy, no_proxy).
+Redirects are never followed, because they could bypass the allowlist. Proxies come from the usual environment variables
+(https_proxy, no_proxy).
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _CONNECT_S_MAX: Final = 10.0
 
 
 Sign: TypeAlias = Callable[[str, bytes], Mapping[str, str]]
-"""Headers that depend on the address and body of a call, or have to be fetched for it; made on its thread."""
+"""Computes headers that depend on a request's URL and body, or that must be fetched. Runs on the request's thread."""
 
 
 class Post(NamedTuple):
-    """What is sent: `body` as JSON."""
+    """A POST request. `body` is sent as JSON."""
 
     url: str
     headers: Mapping[str, str]
@@ -40,8 +40,11 @@ class Post(NamedTuple):
 
 
 class HttpAnswer(NamedTuple, Generic[T]):
-    """What came of it. `status` 0: there was no answer, for the reason that `text` gives. `value`: what was read from
-    an answer of 200; `text`: the body of any other."""
+    """The result of a POST.
+
+    With status 200, `value` is the parsed body. With any other status, `text` is the body. Status 0 means that there
+    was no response, and `text` gives the reason.
+    """
 
     status: int
     value: T | None = None
@@ -50,7 +53,7 @@ class HttpAnswer(NamedTuple, Generic[T]):
 
 
 class HttpListener:
-    """Sends from any event loop. `threads`: posts under way at once."""
+    """An HTTP client that any event loop may use. `threads` is the limit on concurrent requests."""
 
     def __init__(self, clock: Clock, threads: int) -> None:
         self._clock = clock
@@ -59,8 +62,10 @@ class HttpListener:
         self._managers: dict[str, Any] = {}
 
     async def post(self, post: Post, within_s: float, read: Callable[[bytes], T]) -> HttpAnswer[T]:
-        """The answer, if it comes within that time of the call's being sent. `read` makes of its body what is wanted,
-        on the thread; what it raises is raised here."""
+        """Send the request and wait up to `within_s` after sending for the response.
+
+        `read` parses the body on the request's thread, and its exceptions propagate.
+        """
         return await self._threads.run(self._post, post, within_s, read)
 
     def _post(self, post: Post, within_s: float, read: Callable[[bytes], T]) -> HttpAnswer[T]:
@@ -71,7 +76,7 @@ class HttpListener:
         headers = {"Content-Type": "application/json", **post.headers}
         if post.sign is not None:
             headers |= post.sign(post.url, body)
-        # From here on, as the library's first import or a token that is fetched is no fault of the provider.
+        # Start the deadline only now: importing the library or fetching a token is not the provider's time.
         deadline_s = self._clock.monotonic_s() + within_s
         try:
             response = self._manager(post.url).request(
@@ -93,8 +98,7 @@ class HttpListener:
         return HttpAnswer(response.status, read(answer))
 
     def _body(self, response: Any, deadline_s: float) -> bytes:
-        """All of it; the connection is kept where it ended well. Read as it comes: each wait has a time-out, and all
-        together have the deadline."""
+        """Read the whole body, with a timeout per read and an overall deadline. Reuse the connection on success."""
         import urllib3
 
         pieces: list[bytes] = []
@@ -104,12 +108,14 @@ class HttpListener:
             size += len(piece)
             if size > ANSWER_BYTES_MAX or self._clock.monotonic_s() > deadline_s:
                 response.close()
-                raise urllib3.exceptions.HTTPError("the answer is too long" if size > ANSWER_BYTES_MAX else "too slow")
+                raise urllib3.exceptions.HTTPError(
+                    "the response is too large" if size > ANSWER_BYTES_MAX else "too slow"
+                )
         response.release_conn()
         return b"".join(pieces)
 
     def _manager(self, url: str) -> Any:
-        """The connections to use for the address: through a proxy, where the variables say so."""
+        """Return the connection pool for the URL, using a proxy if the environment sets one."""
         import urllib3
 
         parts = urlsplit(url)
@@ -123,7 +129,7 @@ class HttpListener:
 
 
 def _reason(error: Exception) -> str:
-    """The last cause, which is what the system said; what urllib3 wraps it in names objects."""
+    """Return the message of the root cause. urllib3's wrappers add only object reprs."""
     while (cause := getattr(error, "reason", None) or error.__cause__) is not None and isinstance(cause, Exception):
         error = cause
     return str(error) or type(error).__name__

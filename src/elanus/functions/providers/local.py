@@ -1,9 +1,9 @@
-"""Models on this machine: Python callables that installed packages name by entry points, each in a process of its own.
+"""Local models: Python callables that installed packages register as entry points, each run in its own process.
 
-An entry point of the group `elanus.embeddings` names a callable that takes a list of texts and gives an array, one
-vector for each. If it has a method `embed_queries`, texts that are searched for go there. One of `elanus.rerankers`
-takes a query and a list of texts and gives a score for each text, larger for a better one. Where the entry point names
-a class, that is made once, without arguments.
+An entry point in the group `elanus.embeddings` is a callable that takes a list of texts and returns an array with one
+vector per text. If it has a method `embed_queries`, that is used for query texts. One in `elanus.rerankers` takes a
+query and a list of texts and returns a score per text, where larger is better. If the entry point is a class, it is
+instantiated once, without arguments.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from elanus.model.errors import FunctionUnavailableError, RequestError
 EMBEDDINGS: Final = "elanus.embeddings"
 RERANKERS: Final = "elanus.rerankers"
 BATCH: Final = 32
-"""Texts of one message, so that a search need not wait for all texts of a large insert."""
+"""Texts per message, so that a search need not wait behind a whole large insert."""
 OWN_MODELS: Final[Mapping[tuple[str, str], str]] = {
     (EMBEDDINGS, "all-MiniLM-L6-v2"): "elanus.functions.providers.minilm:SentenceEmbeddings",
     (RERANKERS, "ms-marco-MiniLM-L6-v2"): "elanus.functions.providers.minilm:PairScores",
 }
-"""Those that come with this package: by group and name, the module and the class."""
+"""The built-in models, as `module:class` by (group, name)."""
 
 
 class Task(msgspec.Struct, frozen=True, array_like=True):
-    """What a model is asked. `query` is for rerankers, `are_queries` for embeddings."""
+    """A request to a local model. `query` is for rerankers and `are_queries` for embeddings."""
 
     texts: list[str]
     query: str = ""
@@ -42,7 +42,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Told(msgspec.Struct, frozen=True, array_like=True):
-    """An array: its shape, dtype and bytes."""
+    """A serialized array: its shape, dtype and bytes."""
 
     shape: tuple[int, ...]
     dtype: str
@@ -51,7 +51,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
 
 @cache
 def find_model(group: str, name: str) -> EntryPoint:
-    """What is installed under that name, in any spelling of case. RequestError."""
+    """Return the entry point with this case-insensitive name. Raises RequestError if none is installed."""
     known = [EntryPoint(own, value, of) for (of, own), value in OWN_MODELS.items() if of == group]
     known += entry_points(group=group)
     for one in known:
@@ -62,7 +62,7 @@ def find_model(group: str, name: str) -> EntryPoint:
 
 
 class LocalModels:
-    """Those of one process, each started when it is first asked."""
+    """The local models of one process. Each subprocess starts on first use."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -71,9 +71,11 @@ class LocalModels:
     async def ask(
         self, group: str, name: str, task: Task, read: Callable[[npt.NDArray[Any]], npt.NDArray[Any]]
     ) -> npt.NDArray[Any]:
-        """What `read` makes of the model's answer, an array of float32 or int8 with a row for each text; ValueError
-        says that it is none. RequestError: there is no such model. CompanionError, FunctionUnavailableError: it
-        failed."""
+        """Run the model and return `read` applied to its output, a float32 or int8 array with a row per text.
+
+        `read` raises ValueError for invalid output. Raises RequestError if there is no such model, and CompanionError
+        or FunctionUnavailableError if it fails.
+        """
         found = await self._runtime.compute.run_io(find_model, group, name)  # reads many files the first time
         key = (group, found.name)
         if key not in self._started:

@@ -1,9 +1,9 @@
-"""Two small models of one make, computed with NumPy alone: all-MiniLM-L6-v2, which embeds sentences, and
-ms-marco-MiniLM-L6-v2, which judges how well a text answers a query.
+"""Two small MiniLM models in pure NumPy: all-MiniLM-L6-v2 for embeddings and ms-marco-MiniLM-L6-v2 for reranking.
 
-Neither torch nor a tokenizer library is needed; a sentence takes some ten milliseconds. The network is BERT (Devlin et
-al. 2018) with six layers. For a sentence the mean of its tokens is taken, at unit length (Reimers and Gurevych 2019);
-for a pair, what the first token says. Tokens are WordPiece (Schuster and Nakajima 2012), longest match first.
+They need neither torch nor a tokenizer library, and a sentence takes on the order of ten milliseconds. The network is a
+six-layer BERT (Devlin et al. 2018). A sentence embedding is the normalized mean of its token vectors (Reimers and
+Gurevych 2019); a (query, text) pair is scored from its first token. Tokenization is WordPiece (Schuster and Nakajima
+2012), longest match first.
 """
 
 from __future__ import annotations
@@ -35,29 +35,29 @@ Floats = npt.NDArray[np.float32]
 
 
 class SentenceEmbeddings:
-    """For the entry points `elanus.embeddings`."""
+    """The built-in model for the entry point group `elanus.embeddings`."""
 
     def __init__(self) -> None:
         self._model = MiniLM.load(fetched("sentence-transformers/all-MiniLM-L6-v2"))
 
     def __call__(self, texts: Sequence[str]) -> Floats:
-        """A unit vector for each text, shape (texts, 384)."""
+        """Return a unit vector for each text, with shape (texts, 384)."""
         return np.stack([self._model.embed(text) for text in texts])
 
 
 class PairScores:
-    """For the entry points `elanus.rerankers`."""
+    """The built-in model for the entry point group `elanus.rerankers`."""
 
     def __init__(self) -> None:
         self._model = MiniLM.load(fetched("cross-encoder/ms-marco-MiniLM-L6-v2"))
 
     def __call__(self, query: str, texts: Sequence[str]) -> Floats:
-        """About 10 for a text that answers the query, -11 for one that has nothing to do with it."""
+        """Return relevance scores, from about 10 for a text that answers the query to -11 for an unrelated one."""
         return np.array([self._model.judge(query, text) for text in texts], np.float32)
 
 
 def fetched(repository: str) -> Path:
-    """The folder with the model's files: from the Hugging Face hub the first time, then from its cache."""
+    """Return the model's directory in the Hugging Face cache, downloading it on first use."""
     try:
         from huggingface_hub import snapshot_download
     except ImportError:
@@ -76,8 +76,10 @@ class MiniLM:
 
     @classmethod
     def load(cls, folder: Path) -> MiniLM:
-        """Read vocabulary and weights. From then on matrices of this process are multiplied by one thread: these are
-        small, and on a busy machine several threads that wait for one another take fifty times as long."""
+        """Load the vocabulary and weights, and limit this process's BLAS to one thread.
+
+        The matrices are small, and on a busy machine several threads that wait for each other take fifty times as long.
+        """
         threadpool_limits(1, "blas")
         words = (folder / "vocab.txt").read_text(encoding="utf-8").split("\n")
         weights = read_safetensors(folder / "model.safetensors")
@@ -87,13 +89,13 @@ class MiniLM:
         )
 
     def embed(self, text: str) -> Floats:
-        """The sentence's unit vector, shape (384,)."""
+        """Return the sentence's unit vector, with shape (384,)."""
         tokens = self.tokens(text)
         mean = self._hidden(tokens, len(tokens)).mean(axis=0)
         return np.asarray(mean / np.linalg.norm(mean), dtype=np.float32)
 
     def judge(self, query: str, text: str) -> float:
-        """How well the text answers the query; where they are too long together, the longer one is cut."""
+        """Return the text's relevance to the query. If the pair is too long, the longer one is truncated."""
         first, second, room = self._numbers(query), self._numbers(text), PAIR_TOKENS_MAX - 3
         first = first[: max(room - len(second), (room + 1) // 2)]
         second = second[: room - len(first)]
@@ -103,21 +105,21 @@ class MiniLM:
         return float(self._linear("classifier", pooled)[0])
 
     def tokens(self, text: str) -> list[int]:
-        """Token numbers with the marks of begin and end, cut at TOKENS_MAX."""
+        """Return the token ids between [CLS] and [SEP], truncated to `TOKENS_MAX`."""
         return [self.vocabulary["[CLS]"], *self._numbers(text)[: TOKENS_MAX - 2], self.vocabulary["[SEP]"]]
 
     def _numbers(self, text: str) -> list[int]:
         return [number for word in words_of(text) for number in self._pieces(word)]
 
     def _hidden(self, tokens: list[int], first_count: int) -> Floats:
-        """What the last layer says of each token; the first ones are those of the first text."""
+        """Return the last layer's hidden states. The first `first_count` tokens belong to the first text."""
         hidden = self._embeddings(tokens, first_count)
         for layer in range(LAYERS):
             hidden = self._layer(f"encoder.layer.{layer}", hidden)
         return hidden
 
     def _pieces(self, word: str) -> list[int]:
-        """The word's longest known beginnings, one after the other; one unknown piece makes the word unknown."""
+        """Split a word greedily into its longest known pieces. One unknown piece makes the whole word [UNK]."""
         unknown = [self.vocabulary["[UNK]"]]
         if len(word) > WORD_CHARACTERS_MAX:
             return unknown
@@ -170,7 +172,7 @@ class MiniLM:
 
 
 def words_of(text: str) -> list[str]:
-    """Lower-case words without accents; each punctuation mark and each ideograph is a word of its own."""
+    """Split a text into lower-case words without accents. Each punctuation mark and ideograph is its own word."""
     words: list[str] = []
     fresh = True
     for character in unicodedata.normalize("NFD", text.lower()):
@@ -195,7 +197,7 @@ def _is_ideograph(character: str) -> bool:
 
 
 def gelu(x: Floats) -> Floats:
-    """x times the normal distribution function of x; erf after Abramowitz and Stegun 7.1.26, error below 1.5e-7."""
+    """Return GELU(x). erf follows Abramowitz and Stegun 7.1.26, with an error below 1.5e-7."""
     z = np.abs(x) / np.float32(np.sqrt(2.0))
     t = 1.0 / (1.0 + 0.3275911 * z)
     series = t * (0.254829592 + t * (-0.284496736 + t * (1.421413741 + t * (-1.453152027 + t * 1.061405429))))
@@ -204,7 +206,7 @@ def gelu(x: Floats) -> Floats:
 
 
 def read_safetensors(path: Path) -> dict[str, Floats]:
-    """Every 32-bit float array of a safetensors file: 8 bytes of header length, a JSON header, raw values."""
+    """Map the float32 arrays of a safetensors file: an 8-byte header length, a JSON header, then raw values."""
     data = np.memmap(path, dtype=np.uint8, mode="r")
     length = int.from_bytes(data[:8].tobytes(), "little")
     header = msgspec.json.decode(data[8 : 8 + length].tobytes())

@@ -1,7 +1,7 @@
-"""The one face of all models, wherever they are: texts become vectors, and texts get scores for a query.
+"""The common interface to local and remote models for embedding and reranking.
 
-Texts go in batches as large as a model takes, several batches at once. Nobody sees an answer that was not checked: a
-vector for each text, of the field's dimension, of finite numbers; a score for each text.
+Texts are sent in batches of the model's maximum size, several concurrently. Every response is validated: one finite
+vector of the field's dimension per text, or one score per text.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
 
 @dataclass(frozen=True, slots=True)
 class _ModelContext:
-    """What all models stand on. `at_once`: batches of one request that are under way together."""
+    """Resources shared by models. `at_once` is the number of concurrent batches per request."""
 
     compute: Compute
     kept: KeptQueries
@@ -46,8 +46,11 @@ class _ModelContext:
 
 @dataclass(frozen=True, slots=True)
 class Embedder:
-    """A model that fills one field. `identity` tells it from other models. `ask` is given a batch of texts, and whether
-    they are searched for."""
+    """An embedding model for one field.
+
+    `identity` distinguishes it from other models in the query cache. `ask` embeds one batch of texts, given whether
+    they are queries.
+    """
 
     context: _ModelContext
     identity: Hashable
@@ -56,7 +59,7 @@ class Embedder:
     ask: Callable[[list[str], bool], Awaitable[Vectors]]
 
     async def embed(self, texts: pa.Array, *, are_queries: bool = False) -> Vectors:
-        """A vector for each text, as the field stores them. Equal texts are asked for once."""
+        """Return a vector for each text, in the field's storage type. Duplicate texts are embedded once."""
         compute = self.context.compute
         distinct = await run_weighed(compute, BYTE_US * texts.nbytes, pc.dictionary_encode, texts)
         words = distinct.dictionary
@@ -74,7 +77,7 @@ class Embedder:
         return repeated
 
     async def embed_queries(self, texts: pa.Array) -> Vectors:
-        """The same for texts that are searched for. While one is kept, it has the same vector each time."""
+        """Embed query texts through the cache, so that a cached text always gets the same vector."""
         words, kept = texts.to_pylist(), self.context.kept
         known = {word: vector for word in words if (vector := kept.find((self.identity, word))) is not None}
         missing = [word for word in dict.fromkeys(words) if word not in known]
@@ -88,15 +91,14 @@ class Embedder:
 
 @dataclass(frozen=True, slots=True)
 class RerankModel:
-    """A model that says how well texts answer a query. `ask` is given the query and a batch."""
+    """A model that scores the relevance of texts to a query. `ask` scores one batch for one query."""
 
     context: _ModelContext
     batch: int
     ask: Callable[[str, list[str]], Awaitable[Scores]]
 
     async def scores(self, queries: Sequence[str], counts: Sequence[int], texts: pa.Array) -> Scores:
-        """A score for each text, larger for a better one. The first `counts[0]` texts are for the first query, and so
-        on."""
+        """Return a score for each text, where larger is better. `counts` are the numbers of texts per query."""
         scores = np.empty(len(texts), np.float32)
         parts: list[tuple[str, slice]] = []
         begin = 0
@@ -114,7 +116,7 @@ class RerankModel:
 
 
 class Models:
-    """Made once in a process; `within_s` and `calls_max` are those of `ProviderCalls`."""
+    """The factory of a process's models. `within_s` and `calls_max` are passed to `ProviderCalls`."""
 
     def __init__(
         self, runtime: Runtime, allowance: Allowance | None = None, within_s: float = 30.0, calls_max: int = 8
@@ -123,12 +125,12 @@ class Models:
         self._allowance = allowance or Allowance()
         self._calls = ProviderCalls(runtime, within_s, calls_max)
         self._local = LocalModels(runtime)
-        # Half of all calls, so that a search finds a way past a large insert.
+        # One request gets half of the call slots, so that a large insert does not block searches.
         self._there = _ModelContext(runtime.compute, KeptQueries(), max(1, calls_max // 2))
         self._here = replace(self._there, at_once=1)
 
     def embedder(self, params: Mapping[str, str], field: FieldSchema) -> Embedder:
-        """The model that a function's parameters want for the field. RequestError."""
+        """Return the embedding model that the parameters configure. Raises RequestError if they are invalid."""
         provider, dimension = embedding_provider(params), asked_dimension(params, field)
         identity = (field.data_type, field.dimension, *sorted(params.items()))
         if provider == LOCAL:
@@ -161,7 +163,7 @@ class Models:
         return ask
 
     def judge(self, params: Mapping[str, str]) -> RerankModel:
-        """The model that a reranker's parameters want. RequestError."""
+        """Return the reranking model that the parameters configure. Raises RequestError if they are invalid."""
         provider = ranking_provider(params)
         if provider == LOCAL:
             return RerankModel(self._here, BATCH, self._judge_here(params))
@@ -186,7 +188,7 @@ class Models:
 
 
 def embedding_provider(params: Mapping[str, str]) -> str:
-    """The provider that a function names. RequestError."""
+    """Return a function's embedding provider. Raises RequestError if it is missing or unknown."""
     provider = Parameters(params).text("provider").lower()
     if not provider:
         raise RequestError("the text embedding service provider parameter:[provider] was not found")
@@ -197,7 +199,7 @@ def embedding_provider(params: Mapping[str, str]) -> str:
 
 
 def ranking_provider(params: Mapping[str, str]) -> str:
-    """The provider that a reranker names. RequestError."""
+    """Return a reranker's provider. Raises RequestError if it is missing or unknown."""
     provider = Parameters(params).text("provider")
     if not provider:
         raise RequestError("lost rerank params:provider ")
@@ -207,7 +209,7 @@ def ranking_provider(params: Mapping[str, str]) -> str:
 
 
 def asked_dimension(params: Mapping[str, str], field: FieldSchema) -> int:
-    """The dimension that a function asks for, which must be the field's; 0 for the model's own. RequestError."""
+    """Return the `dim` parameter, or 0 for the model's default. Raises RequestError if it is not the field's."""
     text = Parameters(params).text("dim", "0")
     dimension = whole_number(text)
     if dimension is None or dimension < 0:

@@ -1,7 +1,7 @@
-"""Vectors of texts that were searched for lately.
+"""Cache of the embeddings of recent query texts.
 
-They save calls, and more: some models give the same text another vector each time, by a little, and the pages of an
-iterator must be cuts of one ranking.
+Besides saving calls, it keeps iterators consistent: some models return a slightly different vector for the same text
+each time, and all batches of an iterator must come from one ranking.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _OVERHEAD_BYTES: Final = 400
 
 
 class KeptQueries:
-    """By whatever tells them apart, those not asked for longest out first."""
+    """LRU cache of query vectors, bounded in bytes."""
 
     def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -26,18 +26,18 @@ class KeptQueries:
         self._kept: OrderedDict[Hashable, tuple[Vectors, int]] = OrderedDict()
 
     def find(self, key: Hashable) -> Vectors | None:
-        """The vector, if it is kept."""
+        """Return the cached vector, if any."""
         if key not in self._kept:
             return None
         self._kept.move_to_end(key)
         return self._kept[key][0]
 
     def keep(self, key: Hashable, vector: Vectors, text: str) -> None:
-        """From now on, unless it is kept already."""
+        """Cache a vector, unless the key is already cached."""
         if key in self._kept:
             return
         size = vector.nbytes + len(text) + _OVERHEAD_BYTES
-        self._kept[key] = vector.copy(), size  # not a row that holds the whole array
+        self._kept[key] = vector.copy(), size  # a view would retain the whole batch
         self._bytes += size
         while self._bytes > self._bytes_max:
             self._bytes -= self._kept.popitem(last=False)[1][1]

@@ -1,4 +1,4 @@
-"""How each provider is asked how well texts answer a query, and where its answer has the scores."""
+"""The request and response formats of each reranking provider."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from elanus.functions.providers.endpoint import Endpoint, Wanted, without_empty
 from elanus.model.errors import RequestError
 
 Judged: TypeAlias = list[tuple[int, float]]
-"""Numbers of texts in a call, and the score of each."""
+"""Pairs of a text's index in the request and its score."""
 
 
 @dataclass(frozen=True, slots=True)
 class RankingForm:
-    """`body`: of a query and some texts. `scores`: of an answer."""
+    """A provider's reranking API. `body` builds a request from a query and texts; `scores` parses a response."""
 
     endpoint: Endpoint
     body: Callable[[str, Sequence[str]], object]
@@ -57,7 +57,7 @@ def _judged(items: Sequence[_Item]) -> Judged:
 
 
 def _plain(wanted: Wanted, endpoint: Endpoint, **more: Any) -> RankingForm:
-    """A query, documents, and a list of results, as most have it."""
+    """Return the common format: `query` and `documents` in the request, and `results` in the response."""
     fixed = without_empty({"model": wanted.model, **more})
     return RankingForm(endpoint, lambda query, texts: {**fixed, "query": query, "documents": texts}, _result_scores)
 
@@ -87,7 +87,7 @@ def _tei(wanted: Wanted) -> RankingForm:
 
 
 def _hosted(wanted: Wanted, target: str) -> Endpoint:
-    """At a server of the user's own."""
+    """Return the endpoint of a self-hosted server, which must be configured."""
     if not wanted.named_address:
         raise RequestError("rerank function lost params endpoint")
     return wanted.endpoint(wanted.address_named(target), _batch(wanted, 32), wanted.optional_key())

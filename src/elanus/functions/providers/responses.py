@@ -1,4 +1,4 @@
-"""What models answer, as arrays, and checked: nothing else may reach a field or an order of hits."""
+"""Validates model responses and converts them to arrays before they reach a field or a ranking."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ _BYTES: Final = msgspec.json.Decoder(list[Annotated[int, msgspec.Meta(ge=-128, l
 
 
 def as_vectors(rows: Sequence[msgspec.Raw], count: int, field: FieldSchema) -> Vectors:
-    """JSON lists as vectors of the field: each by itself, since decoding holds up all other threads. RequestError for
-    another dimension, ValueError for anything else."""
+    """Decode JSON lists into vectors of the field, one at a time, because decoding holds the GIL.
+
+    Raises RequestError for a wrong dimension and ValueError for any other invalid response.
+    """
     if len(rows) != count:
         raise ValueError(f"{len(rows)} vectors for {count} texts")
     decoder = _BYTES if field.data_type is DataType.INT8_VECTOR else _FLOATS
@@ -37,7 +39,7 @@ def as_vectors(rows: Sequence[msgspec.Raw], count: int, field: FieldSchema) -> V
 
 
 def checked_vectors(vectors: Vectors, field: FieldSchema) -> Vectors:
-    """Vectors of a model on this machine, if they are such as the field stores. RequestError, ValueError."""
+    """Validate a local model's vectors for the field. Raises RequestError or ValueError."""
     if vectors.ndim != 2:
         raise ValueError(f"an array of {vectors.ndim} dimensions, not a vector for each text")
     _check_dimension(vectors.shape[1], field)
@@ -51,7 +53,7 @@ def checked_vectors(vectors: Vectors, field: FieldSchema) -> Vectors:
 
 
 def as_scores(judged: Sequence[tuple[int, float]], count: int) -> Scores:
-    """The score of each text, by its number. ValueError."""
+    """Return the scores in text order. Raises ValueError if one is missing, out of range or not finite."""
     scores = np.full(count, np.nan, np.float32)
     for place, score in judged:
         if not 0 <= place < count:
@@ -61,7 +63,7 @@ def as_scores(judged: Sequence[tuple[int, float]], count: int) -> Scores:
 
 
 def checked_scores(scores: Scores) -> Scores:
-    """Scores of a model on this machine. ValueError."""
+    """Validate a local model's scores. Raises ValueError."""
     return _finite(scores.astype(np.float32).reshape(len(scores)))
 
 
@@ -74,5 +76,5 @@ def _check_dimension(given: int, field: FieldSchema) -> None:
 
 def _finite(values: Vectors) -> Vectors:
     if not np.isfinite(values).all():
-        raise ValueError("a number is missing, or none")
+        raise ValueError("a number is missing or not finite")
     return values

@@ -1,8 +1,7 @@
-"""Calls of providers: repeated where that may help, held back while a provider wants it, and told as errors that say
-whose turn it is.
+"""Provider calls with retries, rate limit handling, and errors that say whether the caller should retry.
 
-All that is asked may be asked twice. Each origin has a line of its own, so that a provider that hangs holds up nobody
-but those who want it. Who is told "not before" (429 with Retry-After) speaks for the whole line.
+All calls are idempotent. Each origin has its own queue, so a provider that hangs delays only its own callers. A 429
+with Retry-After pauses the whole queue.
 """
 
 from __future__ import annotations
@@ -26,17 +25,17 @@ from elanus.model.errors import FunctionUnavailableError, ProviderRefusedError
 T = TypeVar("T")
 
 TRIES_MAX: Final = 4
-"""Of a call whose provider does not say when it may be repeated."""
+"""Attempts per call if the provider sends no Retry-After."""
 PAUSE_S: Final = 0.5
 PAUSE_S_MAX: Final = 4.0
 HELD_S_MAX: Final = 60.0
-"""A provider that wants no calls for longer is asked again after this."""
+"""Upper limit on a Retry-After pause."""
 LINES_AT_ONCE: Final = 4
-"""So many providers may be busy to the full before they take threads from one another."""
+"""Number of providers that can be saturated before they compete for threads."""
 _TOLD_MAX: Final = 300
 _ANSWERS: Final = METRICS.counter(
     "elanus_model_answers_total",
-    "Answers of providers of models, by HTTP status; 0 where none came.",
+    "Responses from model providers by HTTP status; 0 if there was no response.",
     ("provider", "status"),
 )
 _REFUSED_KEY: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
@@ -44,7 +43,7 @@ _REFUSED_KEY: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """Whom a call is for, as errors name it, and what no error may hold."""
+    """A provider as error messages name it, and the secrets to redact from them."""
 
     name: str
     origin: str
@@ -55,7 +54,7 @@ class Provider:
 
 
 class _Line:
-    """Those who call one origin. `resumes_s`: nobody calls before this."""
+    """The call queue of one origin. No call starts before `resumes_s`."""
 
     def __init__(self, calls_max: int) -> None:
         self.turns = asyncio.Semaphore(calls_max)
@@ -64,8 +63,10 @@ class _Line:
 
 
 class ProviderCalls:
-    """`within_s`: the longest wait for an answer; a call is repeated for so long, too. `calls_max`: calls under way at
-    once to one origin."""
+    """Makes provider calls with retries.
+
+    `within_s` is both the response timeout and the retry deadline. `calls_max` limits concurrent calls per origin.
+    """
 
     def __init__(self, runtime: Runtime, within_s: float, calls_max: int) -> None:
         self._runtime = runtime
@@ -75,8 +76,11 @@ class ProviderCalls:
         self._lines: dict[str, _Line] = {}
 
     async def ask(self, provider: Provider, post: Post, read: Callable[[bytes], T]) -> T:
-        """What `read` makes of the answer; a ValueError of it says that it is none. FunctionUnavailableError or
-        OverloadedError: the provider may answer later. RequestError: it refuses what was asked."""
+        """Send the request and return `read` applied to the response. `read` raises ValueError if it is invalid.
+
+        Raises FunctionUnavailableError or OverloadedError if a retry may succeed, and RequestError if the provider
+        rejects the request.
+        """
         line = self._lines.setdefault(provider.origin, _Line(self._calls_max))
         line.users += 1
         try:
@@ -94,7 +98,9 @@ class ProviderCalls:
         while True:
             while (pause_s := line.resumes_s - clock.monotonic_s()) > 0:
                 if line.resumes_s >= deadline_s:
-                    raise OverloadedError(f"call service failed, {provider} takes no calls for {pause_s:.0f} s")
+                    raise OverloadedError(
+                        f"call service failed, {provider} accepts no calls for another {pause_s:.0f} s"
+                    )
                 await clock.sleep(pause_s)
             try:
                 answer = await self._http.post(post, self._within_s, read)
@@ -112,7 +118,7 @@ class ProviderCalls:
             if asked_s is None:
                 tries += 1
             else:
-                pause_s = max(pause_s, min(asked_s, HELD_S_MAX))  # some ask for 0, and refuse again
+                pause_s = max(pause_s, min(asked_s, HELD_S_MAX))  # some send 0 and then reject again
                 line.resumes_s = clock.monotonic_s() + pause_s
             if tries == TRIES_MAX or clock.monotonic_s() + pause_s >= deadline_s:
                 kind = OverloadedError if answer.status == HTTPStatus.TOO_MANY_REQUESTS else FunctionUnavailableError
@@ -121,12 +127,12 @@ class ProviderCalls:
 
 
 def may_pass(status: int) -> bool:
-    """Whether the same call may succeed later: after no answer, too many calls, or a fault of the provider."""
+    """Return whether a status is retryable: no response, a timeout, a rate limit or a server error."""
     return status in (0, HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS) or status >= 500
 
 
 def seconds_until(retry_after: str, now_ms: int) -> float | None:
-    """What a header Retry-After asks for: seconds or a date. None where it says neither."""
+    """Parse a Retry-After header (seconds or a date) into seconds. Return None if it is neither."""
     try:
         return max(0.0, float(retry_after))
     except ValueError:
@@ -138,7 +144,7 @@ def seconds_until(retry_after: str, now_ms: int) -> float | None:
 
 
 def failure(provider: Provider, answer: HttpAnswer[Any]) -> str:
-    """What the caller reads. What the provider says of a key may show a part of it, and is left out."""
+    """Return the error message for the caller. The body of an auth error is omitted, as it may quote the key."""
     if answer.status in _REFUSED_KEY:
         return f"call service failed, {provider} refuses the server's key ({answer.status})"
     said = _message(answer.text)
@@ -148,7 +154,7 @@ def failure(provider: Provider, answer: HttpAnswer[Any]) -> str:
 
 
 def _message(text: str) -> str:
-    """The message in an error's body; providers put it under different names."""
+    """Extract the message from an error body. Providers use different member names for it."""
     try:
         said: object = msgspec.json.decode(text)
     except msgspec.DecodeError:
@@ -159,7 +165,7 @@ def _message(text: str) -> str:
 
 
 async def in_turns(count: int, at_once: int, ask: Callable[[int], Awaitable[T]]) -> list[T]:
-    """`ask(0)` to `ask(count - 1)`, some at once. After an error no more are asked."""
+    """Run `ask(0)` to `ask(count - 1)`, at most `at_once` concurrently. No new call starts after an error."""
     answers: dict[int, T] = {}
     waiting = list(reversed(range(count)))
 

@@ -1,6 +1,6 @@
-"""The process of a local model: `python -m elanus.functions.providers.worker GROUP NAME`. Started by `local`.
+"""The subprocess of a local model, which `local` starts as `python -m elanus.functions.providers.worker GROUP NAME`.
 
-Nothing is loaded before the first message, so that what goes wrong has somebody to be told to.
+The model is loaded on the first message, so that a loading error can be returned to a caller.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from elanus.functions.providers.local import EMBEDDINGS, RERANKERS, Task, Told, 
 
 
 class ModelWorker:
-    """Answers `Task` by `Told`."""
+    """Runs a local model: takes a `Task` and returns a `Told`."""
 
     def __init__(self, group: str, name: str) -> None:
         self._group = group
@@ -25,7 +25,7 @@ class ModelWorker:
         self._model: Any = None
 
     def answer(self, message: bytes) -> bytes:
-        """Encoded, as is the message."""
+        """Handle one encoded task and return the encoded result."""
         if self._model is None:
             made = find_model(self._group, self._name).load()
             self._model = made() if isinstance(made, type) else made

@@ -1,6 +1,6 @@
-"""What REST says of users, roles, resource groups and functions: JSON to Milvus's messages and back.
+"""REST routes for users, roles, resource groups and functions.
 
-These go the way of the messages: a call is refused here as it is over gRPC, and served as soon as it is served there.
+These convert JSON to Milvus's protobuf messages and back, so they accept and reject exactly what gRPC does.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ _TOKEN_DETAILS: Final = {
 
 
 class UserBody(b.Body, frozen=True, kw_only=True):
-    """About one user."""
+    """A request about one user."""
 
     user_name: b.Text
 
 
 class NewUserBody(UserBody, frozen=True, kw_only=True):
-    """A user and the first password."""
+    """A new user and its initial password."""
 
     password: b.Text
 
 
 class PasswordBody(NewUserBody, frozen=True, kw_only=True):
-    """`password`: the one that holds until now."""
+    """A password change. `password` is the current password."""
 
     new_password: b.Text
 
@@ -54,7 +54,7 @@ class UserRoleBody(UserBody, frozen=True, kw_only=True):
 
 
 class RoleBody(b.Body, frozen=True, kw_only=True):
-    """About one role."""
+    """A request about one role."""
 
     role_name: b.Text
 
@@ -66,7 +66,7 @@ class DescribedRoleBody(RoleBody, frozen=True, kw_only=True):
 
 
 class GrantBody(RoleBody, frozen=True, kw_only=True):
-    """A privilege on an object; `objectType`: `Global`, `Collection` or `User`."""
+    """A privilege on an object. `objectType` is `Global`, `Collection` or `User`."""
 
     object_type: b.Text
     object_name: b.Text
@@ -74,34 +74,34 @@ class GrantBody(RoleBody, frozen=True, kw_only=True):
 
 
 class WideGrantBody(RoleBody, frozen=True, kw_only=True):
-    """A privilege, or a group of them, on a collection; `*`: all."""
+    """A privilege or privilege group on a collection (`*`: all collections)."""
 
     privilege: b.Text
     collection_name: str = "*"
 
 
 class PrivilegeGroupBody(b.Body, frozen=True, kw_only=True):
-    """A group of privileges."""
+    """A privilege group."""
 
     privilege_group_name: b.Text
     privileges: list[str] = []
 
 
 class ResourceGroupBody(b.Members, frozen=True, kw_only=True, rename=None):
-    """A group of query nodes."""
+    """A resource group of query nodes."""
 
     name: b.Text
     config: dict[str, Any] = {}
 
 
 class ResourceGroupsBody(b.Members, frozen=True, kw_only=True, rename=None):
-    """Configurations by name."""
+    """Resource group configurations by name."""
 
     resource_groups: dict[str, dict[str, Any]]
 
 
 class TransferBody(b.CollectionBody, frozen=True, kw_only=True):
-    """Replicas of a collection go to another group."""
+    """A transfer of a collection's replicas to another resource group."""
 
     source_rg_name: b.Text
     target_rg_name: b.Text
@@ -109,32 +109,32 @@ class TransferBody(b.CollectionBody, frozen=True, kw_only=True):
 
 
 class NewFunctionBody(b.CollectionBody, frozen=True, kw_only=True):
-    """A function of a collection."""
+    """A function to add to a collection."""
 
     function: b.FunctionBody
 
 
 class OtherFunctionBody(NewFunctionBody, frozen=True, kw_only=True):
-    """A function that takes the place of another."""
+    """A function that replaces an existing one."""
 
     function_name: b.Text
 
 
 class FunctionNameBody(b.CollectionBody, frozen=True, kw_only=True):
-    """`FunctionName`, as Milvus spells it here."""
+    """A function to drop. Milvus capitalizes `FunctionName` in this request."""
 
     function_name: b.Text = msgspec.field(name="FunctionName")
 
 
 class SegmentsBody(b.Body, frozen=True, kw_only=True):
-    """Some segments of a collection; all where none is named."""
+    """Segments of a collection; all of them if none is listed."""
 
     collection_id: int | str = msgspec.field(name="collectionID", default=0)
     segment_ids: list[int | str] = msgspec.field(name="segmentIDs", default_factory=list)
 
 
 class AnalyzerBody(b.Body, frozen=True, kw_only=True):
-    """Texts to be taken apart."""
+    """Texts to tokenize."""
 
     text: list[str]
     analyzer_params: str = ""
@@ -148,7 +148,7 @@ class AnalyzerBody(b.Body, frozen=True, kw_only=True):
 def exchange(
     call: str, fields: Callable[[Any], Mapping[str, Any]], data: Callable[[Any], Any] = lambda answer: {}
 ) -> Answering:
-    """Answers by one call: `fields` of its message from the body, `data` from the answer."""
+    """Return a handler that makes one call. `fields` maps the body to the request; `data` maps the response."""
 
     async def answer(caller: RestCaller, body: Any) -> Any:
         return data(await caller.exchange(call, dict(fields(body)), getattr(body, "db_name", "") or caller.database))
@@ -207,7 +207,7 @@ def _groups(answer: Any) -> dict[str, Any]:
 
 
 def _resource_group(answer: Any) -> dict[str, Any]:
-    """`config` is what a call to create or alter the group takes."""
+    """Convert a resource group to JSON. Its `config` has the format that create and alter accept."""
     group, config = answer.resource_group, answer.resource_group.config
     labels = [{"key": one.key, "value": one.value} for one in config.node_filter.node_labels]
     return {
@@ -241,7 +241,7 @@ def _function(function: b.FunctionBody) -> dict[str, Any]:
 
 
 async def analyze(caller: RestCaller, body: AnalyzerBody) -> Any:
-    """Each text's tokens, with as much about them as was asked for."""
+    """Return each text's tokens, with the requested details."""
     message = {
         "placeholder": [one.encode() for one in body.text],
         "analyzer_params": body.analyzer_params,
@@ -263,7 +263,7 @@ async def analyze(caller: RestCaller, body: AnalyzerBody) -> Any:
 
 
 async def describe_segments(caller: RestCaller, body: SegmentsBody) -> Any:
-    """The segments. Elanus has no files of the kinds that Milvus lists here."""
+    """Describe segments. The binlog lists are empty, because Elanus has no such files."""
     collection_id, *segment_ids = map(_id, (body.collection_id, *body.segment_ids))
     request = CollectionRequest(database=caller.database_of(body), collection_id=collection_id)
     infos = await caller.perform("GetPersistentSegmentInfo", request)
@@ -450,4 +450,4 @@ ADMINISTRATION: Final[Mapping[str, tuple[type, Answering]]] = {
     ),
     "common/run_analyzer": (AnalyzerBody, analyze),
 }
-"""Paths, the type of their bodies, and what answers them."""
+"""The body type and handler of each route."""

@@ -1,4 +1,4 @@
-"""Bodies of REST requests. Names are Milvus's, in camel case on the wire; the OpenAPI document is made from these."""
+"""The bodies of REST requests, with Milvus's names in camel case. The OpenAPI document is generated from them."""
 
 from __future__ import annotations
 
@@ -7,66 +7,66 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 
 Text: TypeAlias = Annotated[str, msgspec.Meta(min_length=1)]
-"""Must be given, and not be empty."""
+"""A non-empty string."""
 Scalar: TypeAlias = str | int | float | bool
 Params: TypeAlias = dict[str, Any]
 
 
 class Members(msgspec.Struct, frozen=True, kw_only=True, rename="camel", forbid_unknown_fields=True):
-    """An object of a body. `reading` puts other names right, or passes over them."""
+    """Base class of the JSON objects in a body. `parse_body` corrects or ignores unknown member names."""
 
 
 class Body(Members, frozen=True, kw_only=True):
-    """`dbName`: the database; that of the header `DB-Name` where it is left out."""
+    """A request in the database `dbName`, which defaults to the `DB-Name` header."""
 
     db_name: str = ""
 
 
 class CollectionBody(Body, frozen=True, kw_only=True):
-    """About one collection, by name or alias."""
+    """A request about one collection, by name or alias."""
 
     collection_name: Text
 
 
 class PartitionBody(CollectionBody, frozen=True, kw_only=True):
-    """About one partition."""
+    """A request about one partition."""
 
     partition_name: Text
 
 
 class PartitionsBody(CollectionBody, frozen=True, kw_only=True):
-    """About some partitions."""
+    """A request about several partitions."""
 
     partition_names: list[str]
 
 
 class SomePartitionsBody(CollectionBody, frozen=True, kw_only=True):
-    """About a collection, or some of its partitions."""
+    """A request about a collection or some of its partitions."""
 
     partition_names: list[str] = []
 
 
 class RenameBody(CollectionBody, frozen=True, kw_only=True):
-    """`newDbName`: to move it to another database."""
+    """A collection's new name. Set `newDbName` to move it to another database."""
 
     new_collection_name: Text
     new_db_name: str = ""
 
 
 class PropertiesBody(CollectionBody, frozen=True, kw_only=True):
-    """Properties to be set."""
+    """Collection properties to set."""
 
     properties: dict[str, Scalar]
 
 
 class PropertyKeysBody(CollectionBody, frozen=True, kw_only=True):
-    """Properties to be removed."""
+    """Collection properties to remove."""
 
     property_keys: list[str]
 
 
 class CompactBody(CollectionBody, frozen=True, kw_only=True):
-    """`isClustering`: deal out all rows by the clustering key."""
+    """A manual compaction. `isClustering` redistributes all rows by the clustering key."""
 
     is_clustering: bool = False
 
@@ -80,7 +80,7 @@ class JobBody(Body, frozen=True, kw_only=True):
 
 # --- schemas --------------------------------------------------------------------------------------------------------
 class FunctionBody(Members, frozen=True, kw_only=True):
-    """A function of a schema, or one that ranks hits."""
+    """A schema function or a reranking function."""
 
     name: str = ""
     description: str = ""
@@ -91,7 +91,7 @@ class FunctionBody(Members, frozen=True, kw_only=True):
 
 
 class FieldBody(Members, frozen=True, kw_only=True):
-    """`dataType`: as Milvus spells it: `Int64`, `VarChar`, `FloatVector`."""
+    """A field. `dataType` uses Milvus's spelling, such as `Int64`, `VarChar` or `FloatVector`."""
 
     field_name: Text
     data_type: Text
@@ -108,7 +108,7 @@ class FieldBody(Members, frozen=True, kw_only=True):
 
 
 class StructBody(Members, frozen=True, kw_only=True):
-    """An array of structs. Its `fields` are written as arrays, of what each struct has."""
+    """An array of structs. Each sub-field in `fields` is declared as an array of its type."""
 
     field_name: Text
     data_type: str = "Array"
@@ -131,7 +131,7 @@ class SchemaBody(Members, frozen=True, kw_only=True):
 
 
 class IndexBody(Members, frozen=True, kw_only=True):
-    """An index to be made. `indexType` may also stand in `params`, as `index_type`."""
+    """An index to create. `indexType` may also be given in `params`, as `index_type`."""
 
     field_name: Text
     index_name: str = ""
@@ -141,8 +141,12 @@ class IndexBody(Members, frozen=True, kw_only=True):
 
 
 class CreateCollectionBody(CollectionBody, frozen=True, kw_only=True):
-    """With `dimension`: a key and a vector, indexed and loaded. With `schema`: all fields; with `indexParams`, too, it
-    is indexed and loaded. `vectorFieldType`: `FloatVector`; a `SparseFloatVector` has no dimension."""
+    """A collection to create.
+
+    With `dimension` (quick setup), it has a primary key and a vector, and is indexed and loaded. With `schema`, it has
+    the given fields, and is indexed and loaded if `indexParams` is set. `vectorFieldType` defaults to `FloatVector`;
+    `SparseFloatVector` needs no dimension.
+    """
 
     dimension: int = 0
     vector_field_type: str = ""
@@ -160,13 +164,13 @@ class CreateCollectionBody(CollectionBody, frozen=True, kw_only=True):
 
 
 class AddFieldBody(CollectionBody, frozen=True, kw_only=True):
-    """A further field."""
+    """A field to add."""
 
     schema: FieldBody
 
 
 class FieldParamsBody(CollectionBody, frozen=True, kw_only=True):
-    """Parameters of a field to be changed."""
+    """Field parameters to change."""
 
     field_name: Text
     field_params: dict[str, Scalar]
@@ -174,72 +178,75 @@ class FieldParamsBody(CollectionBody, frozen=True, kw_only=True):
 
 # --- databases, aliases, indexes ------------------------------------------------------------------------------------
 class DatabaseBody(Members, frozen=True, kw_only=True):
-    """About a database itself."""
+    """A request about a database."""
 
     db_name: Text
     properties: dict[str, Scalar] = {}
 
 
 class DatabaseKeysBody(Members, frozen=True, kw_only=True):
-    """Properties of a database to be removed."""
+    """Database properties to remove."""
 
     db_name: Text
     property_keys: list[str]
 
 
 class AliasesBody(Body, frozen=True, kw_only=True):
-    """Those of a collection, or all."""
+    """A listing for one collection, or for all if none is named."""
 
     collection_name: str = ""
 
 
 class AliasBody(Body, frozen=True, kw_only=True):
-    """About one alias."""
+    """A request about one alias."""
 
     alias_name: Text
 
 
 class NewAliasBody(CollectionBody, frozen=True, kw_only=True):
-    """An alias and what it is to name."""
+    """An alias and its target collection."""
 
     alias_name: Text
 
 
 class IndexNameBody(CollectionBody, frozen=True, kw_only=True):
-    """About one index."""
+    """A request about one index."""
 
     index_name: Text
 
 
 class CreateIndexBody(CollectionBody, frozen=True, kw_only=True):
-    """Indexes to be made."""
+    """Indexes to create."""
 
     index_params: list[IndexBody]
 
 
 class IndexPropertiesBody(IndexNameBody, frozen=True, kw_only=True):
-    """Properties of an index to be set."""
+    """Index properties to set."""
 
     properties: dict[str, Scalar]
 
 
 class IndexKeysBody(IndexNameBody, frozen=True, kw_only=True):
-    """Properties of an index to be removed."""
+    """Index properties to remove."""
 
     property_keys: list[str]
 
 
 # --- entities -------------------------------------------------------------------------------------------------------
 class InsertBody(CollectionBody, frozen=True, kw_only=True):
-    """Rows, each an object by field name. One row may stand without its list."""
+    """Rows to write, as objects keyed by field name. A single row need not be in a list."""
 
     data: list[Params] | Params
     partition_name: str = ""
 
 
 class OperationBody(Members, frozen=True, kw_only=True):
-    """What a partial upsert does with a field: `REPLACE`, `ARRAY_APPEND`, `ARRAY_REMOVE`, or `PATH_REPLACE` of what
-    stands at `path`, as `[1]` in an array and `["key"][1]` in JSON."""
+    """The operation that a partial upsert applies to a field.
+
+    `op` is `REPLACE`, `ARRAY_APPEND`, `ARRAY_REMOVE`, or `PATH_REPLACE`, which replaces the value at `path`, such as
+    `[1]` in an array or `["key"][1]` in JSON.
+    """
 
     field_name: Text
     op: str = "REPLACE"
@@ -247,8 +254,11 @@ class OperationBody(Members, frozen=True, kw_only=True):
 
 
 class ConditionBody(Members, frozen=True, kw_only=True):
-    """Rows are written where the integer sent for `field` is greater (`gt`), or greater or equal (`gte`), than the
-    stored one. `onMissing`: `insert`, `skip` or `error` where there is no row."""
+    """The condition of a conditional upsert.
+
+    A row is written if its integer `field` is greater than (`gt`), or at least (`gte`), the stored value. `onMissing`
+    is `insert`, `skip` or `error` and applies if the row does not exist.
+    """
 
     field: Text
     op: str
@@ -256,7 +266,7 @@ class ConditionBody(Members, frozen=True, kw_only=True):
 
 
 class UpsertBody(InsertBody, frozen=True, kw_only=True):
-    """`partialUpdate`: fields that are left out stay as they are. So they do with `fieldOps` and `writeCondition`."""
+    """Rows to upsert. With `partialUpdate`, `fieldOps` or `writeCondition`, omitted fields keep their values."""
 
     partial_update: bool = False
     field_ops: list[OperationBody] = []
@@ -264,7 +274,7 @@ class UpsertBody(InsertBody, frozen=True, kw_only=True):
 
 
 class DeleteBody(CollectionBody, frozen=True, kw_only=True):
-    """`exprParams`: values for `{name}` in the filter."""
+    """A delete by filter. `exprParams` has the values of the filter's `{name}` placeholders."""
 
     filter: Text
     expr_params: Params = {}
@@ -272,7 +282,10 @@ class DeleteBody(CollectionBody, frozen=True, kw_only=True):
 
 
 class ReadBody(CollectionBody, frozen=True, kw_only=True):
-    """What all reads may say. `consistencyLevel`: `Strong`, `Session`, `Bounded`, `Eventually`; or the collection's."""
+    """Options common to all reads.
+
+    `consistencyLevel` is `Strong`, `Session`, `Bounded` or `Eventually`, and defaults to the collection's.
+    """
 
     partition_names: list[str] = []
     output_fields: list[str] | None = None
@@ -280,7 +293,7 @@ class ReadBody(CollectionBody, frozen=True, kw_only=True):
 
 
 class OrderBody(Members, frozen=True, kw_only=True):
-    """A field, or a path in JSON as filters write it, and `asc` or `desc`; `nulls`: `first` or `last`."""
+    """A sort key: a field or a JSON path in filter syntax. `order` is `asc` or `desc`; `nulls` is `first` or `last`."""
 
     field: Text
     order: str = "asc"
@@ -288,11 +301,11 @@ class OrderBody(Members, frozen=True, kw_only=True):
 
 
 Order: TypeAlias = list[str | OrderBody]
-"""Each key as an object, or as text: `price:desc:nulls_last`."""
+"""Sort keys, each an object or a string such as `price:desc:nulls_last`."""
 
 
 class QueryBody(ReadBody, frozen=True, kw_only=True):
-    """Rows that pass a filter, or, with `groupByFields`, aggregates of them, which are output fields."""
+    """A query for the rows that match a filter. With `groupByFields`, the output fields may be aggregates."""
 
     filter: str = ""
     limit: int = 100
@@ -303,35 +316,38 @@ class QueryBody(ReadBody, frozen=True, kw_only=True):
 
 
 class GetBody(ReadBody, frozen=True, kw_only=True):
-    """Rows by their keys."""
+    """A lookup of rows by primary key."""
 
     id: int | str | list[int | str]
 
 
 class ScoreBody(Members, frozen=True, kw_only=True):
-    """Functions that rank hits."""
+    """Functions that rerank hits."""
 
     functions: list[FunctionBody] = []
     params: Params = {}
 
 
 class HighlighterBody(Members, frozen=True, kw_only=True):
-    """Marks words in the texts of hits, which then have a member `highlight`. `params`: `highlight_search_text`,
-    `highlight_query`, `pre_tags`, `post_tags`, `fragment_size` and the others of Milvus's `LexicalHighlighter`."""
+    """A highlighter, which adds the member `highlight` to each hit.
+
+    `params` are those of Milvus's `LexicalHighlighter`, such as `highlight_search_text`, `highlight_query`, `pre_tags`,
+    `post_tags` and `fragment_size`.
+    """
 
     type: str = "Lexical"
     params: Params = {}
 
 
 class MetricBody(Members, frozen=True, kw_only=True):
-    """`op`: count, sum, avg, min or max, of a field or `_score`; count also of `*`."""
+    """A bucket metric. `op` is count, sum, avg, min or max of a field or `_score`; count also accepts `*`."""
 
     op: Text
     field_name: Text
 
 
 class BucketOrderBody(Members, frozen=True, kw_only=True):
-    """By the name of a metric, `_count` or `_key`."""
+    """A sort key for buckets: a metric's name, `_count` or `_key`."""
 
     key: Text
     direction: str = "asc"
@@ -339,7 +355,7 @@ class BucketOrderBody(Members, frozen=True, kw_only=True):
 
 
 class HitOrderBody(Members, frozen=True, kw_only=True):
-    """By a field or `_score`."""
+    """A sort key for hits: a field or `_score`."""
 
     field_name: Text
     direction: str = "asc"
@@ -347,14 +363,14 @@ class HitOrderBody(Members, frozen=True, kw_only=True):
 
 
 class TopHitsBody(Members, frozen=True, kw_only=True):
-    """Hits that are shown of each bucket."""
+    """The hits to return for each bucket."""
 
     size: int
     sort: list[HitOrderBody] = []
 
 
 class AggregationBody(Members, frozen=True, kw_only=True):
-    """Buckets of hits with equal values of `fields`, and further ones within them."""
+    """An aggregation that buckets hits by the values of `fields`, optionally with a sub-aggregation."""
 
     fields: list[str]
     size: int
@@ -366,8 +382,10 @@ class AggregationBody(Members, frozen=True, kw_only=True):
 
 
 class SearchBody(ReadBody, frozen=True, kw_only=True):
-    """Nearest rows to each vector of `data`, or to the rows with these `ids`; with `searchAggregation` buckets of
-    them."""
+    """A search for the rows nearest to each vector in `data`, or to the rows with these `ids`.
+
+    With `searchAggregation`, it returns buckets of hits.
+    """
 
     data: list[Any] = []
     ids: list[int | str] = []
@@ -404,14 +422,14 @@ class SubSearchBody(Members, frozen=True, kw_only=True):
 
 
 class RerankBody(Members, frozen=True, kw_only=True):
-    """`strategy`: `rrf` or `weighted`."""
+    """The reranker of a hybrid search. `strategy` is `rrf` or `weighted`."""
 
     strategy: str = ""
     params: Params = {}
 
 
 class HybridBody(ReadBody, frozen=True, kw_only=True):
-    """Several searches whose hits become one order."""
+    """Several searches whose hits are fused into one ranking."""
 
     search: list[SubSearchBody]
     rerank: RerankBody = RerankBody()

@@ -1,4 +1,4 @@
-"""Whoever sent a REST request, and the calls made for them."""
+"""The per-request context of REST handlers, and the errors and response envelope of the REST API."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from elanus.wire.status import missing_collection_text
 
 T = TypeVar("T")
 JSON_BYTE_US: Final = 0.02
-"""Turning a byte of a body into values or columns, or a byte of columns into JSON."""
+"""Cost per byte of converting JSON to values or columns, or back."""
 
 Perform: TypeAlias = Callable[[str, Any], Awaitable[Any]]
-"""Makes the call of that name in `wire.table` with a request value, and gives the reply value."""
+"""Runs the named call of `wire.rpc_table` on a request value and returns the reply value."""
 
 
 class RestError(ElanusError):
-    """A refusal that only REST has."""
+    """Base class of the errors that only the REST API has."""
 
     code = 1801
     action = Action.FIX_REQUEST
 
 
 class BadFormatError(RestError):
-    """1801: the body is no JSON, or not of the right types."""
+    """Code 1801: the body is not JSON, or has the wrong types."""
 
     def __init__(self, error: object) -> None:
         super().__init__(f"can only accept json format request, {error}")
 
 
 class MissingError(RestError):
-    """1802: something that has to be there."""
+    """Code 1802: a required parameter is missing."""
 
     code = 1802
 
@@ -47,7 +47,7 @@ class MissingError(RestError):
 
 
 class UnwritableRowsError(RestError):
-    """1804: rows that cannot be written."""
+    """Code 1804: the rows cannot be converted to the collection's fields."""
 
     code = 1804
 
@@ -62,7 +62,7 @@ class NoCollectionError(RestError):
 
 
 class BadKeyError(RestError):
-    """1806."""
+    """Code 1806: a primary key is invalid."""
 
     code = 1806
 
@@ -71,13 +71,16 @@ class BadKeyError(RestError):
 
 
 Exchange: TypeAlias = Callable[[str, dict[str, Any], str], Awaitable[Any]]
-"""Makes a call with a message of these fields and a database, and gives the answer's message."""
+"""Runs the named call on a request message with these fields, in a database, and returns the response message."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestCaller:
-    """`body_bytes`: the size of the request. `database`: for requests that name none. `takes_int64`: whether 64-bit
-    integers are sent as JSON numbers; as texts otherwise, for languages that would round them."""
+    """The context of one REST request.
+
+    `body_bytes` is the request's size. `database` applies if the body names none. If `takes_int64` is false, 64-bit
+    integers are returned as strings, for languages that would round them.
+    """
 
     perform: Perform
     exchange: Exchange
@@ -87,7 +90,7 @@ class RestCaller:
     takes_int64: bool = True
 
     def database_of(self, body: Any) -> str:
-        """The request's own database, or the caller's."""
+        """Return the body's database, or else the header's."""
         return str(body.db_name) or self.database
 
     def id_of(self, number: int) -> int | str:
@@ -104,12 +107,12 @@ class RestCaller:
         return reply
 
     async def converted(self, size_bytes: int, function: Callable[..., T], *arguments: Any) -> T:
-        """`function(*arguments)`, which reads or writes that much JSON; off the event loop if it is much."""
+        """Run a conversion of `size_bytes` of JSON, off the event loop if it is large."""
         return await run_weighed(self.compute, JSON_BYTE_US * size_bytes, function, *arguments)
 
 
 class RestAnswer(msgspec.Struct, kw_only=True):
-    """An answer as it is written; what is unset is left out."""
+    """The JSON envelope of a response. Unset members are omitted."""
 
     code: int = 0
     data: Any = msgspec.UNSET

@@ -1,4 +1,4 @@
-"""What REST says of collections, partitions, indexes, aliases and databases."""
+"""REST handlers for collections, partitions, indexes, aliases and databases."""
 
 from __future__ import annotations
 
@@ -67,11 +67,11 @@ _COLLECTION_PARAMS: Final = {
     "warmup.vectorField": "warmup.vectorField",
     "warmup.vectorIndex": "warmup.vectorIndex",
 }
-"""Parameters of a new collection that are properties of it."""
+"""Maps the creation parameters that are stored as collection properties to their property names."""
 
 
 def _collection(caller: RestCaller, body: b.CollectionBody) -> dict[str, Any]:
-    """The arguments that every request about a collection begins with."""
+    """Return the `database` and `collection` arguments of a request."""
     return {"database": caller.database_of(body), "collection": body.collection_name}
 
 
@@ -117,7 +117,7 @@ async def describe_collection(caller: RestCaller, body: b.CollectionBody) -> Any
 
 
 async def _if_known(caller: RestCaller, call: str, request: Any, notes: list[str]) -> Any:
-    """What a call tells beside the main one; None, and a note, where there is nothing or the user may not know."""
+    """Return the reply of a secondary call. If there is no index or no permission, add a note and return None."""
     try:
         return await caller.perform(call, request)
     except (NoIndexError, NotPermittedError) as error:
@@ -141,8 +141,10 @@ async def load_state(caller: RestCaller, body: b.SomePartitionsBody) -> Any:
 
 
 async def create_collection(caller: RestCaller, body: b.CreateCollectionBody, vector_index: str = "") -> Any:
-    """Define it; index and load it where it was created quickly or with its indexes. `vector_index`: the name of the
-    index of one that was created quickly, instead of the vector's."""
+    """Create a collection. Also index and load it after a quick setup, or if the body has indexes.
+
+    `vector_index` names the index of a quick setup; the default is the vector field's name.
+    """
     schema, params = schema_of(body), body.params
     request = CreateCollectionRequest(
         database=caller.database_of(body),
@@ -169,7 +171,7 @@ async def create_collection(caller: RestCaller, body: b.CreateCollectionBody, ve
 
 
 def _level(body: b.CreateCollectionBody) -> ConsistencyLevel:
-    """It may stand in two places."""
+    """Return the consistency level, which may be given at the top level or in `params`."""
     said = {text(one) for one in (body.consistency_level, body.params.get("consistencyLevel")) if one}
     if len(said) > 1:
         raise BadParameterError("top-level consistencyLevel conflicts with params.consistencyLevel")
@@ -298,7 +300,7 @@ async def drop_partition(caller: RestCaller, body: b.PartitionBody) -> Any:
 
 
 def _some(body: b.PartitionsBody) -> tuple[str, ...]:
-    """At least one name: none would mean all of the collection."""
+    """Return the partition names. An empty list is rejected, because it would mean the whole collection."""
     if not body.partition_names:
         text = "due to no partition specified"
         raise BadParameterError(text, expected="any partition", actual="empty partition list")

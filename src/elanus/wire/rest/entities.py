@@ -1,4 +1,4 @@
-"""What REST says of rows: inserts, deletes, queries and searches."""
+"""REST handlers for entities: inserts, upserts, deletes, queries and searches."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _COUNT: Final = "count(*)"
 
 
 async def schema_of(caller: RestCaller, body: b.CollectionBody) -> CollectionSchema:
-    """The schema of the collection that the request names."""
+    """Return the schema of the request's collection."""
     return (await caller.describe(body)).schema
 
 
@@ -112,7 +112,7 @@ async def query(caller: RestCaller, body: b.QueryBody) -> Any:
 
 
 def _order(keys: b.Order) -> dict[str, str]:
-    """The order as gRPC has it."""
+    """Convert sort keys to the `order_by_fields` parameter of gRPC."""
     if not keys:
         return {}
     return {"order_by_fields": ",".join(key if isinstance(key, str) else _order_key(key) for key in keys)}
@@ -123,7 +123,7 @@ def _order_key(key: b.OrderBody) -> str:
 
 
 async def get(caller: RestCaller, body: b.GetBody) -> Any:
-    """By keys, which become a filter: texts as templates, so that a quote in one is a quote."""
+    """Get rows by primary key. The keys are passed as a filter template, so strings need no escaping."""
     schema = await schema_of(caller, body)
     keys = given_keys(schema, body.id if isinstance(body.id, list) else [body.id])
     outputs = ("*",) if body.output_fields is None else tuple(body.output_fields)
@@ -163,7 +163,7 @@ def _found(caller: RestCaller, reply: QueryReply) -> msgspec.Raw:
 
 
 def given_keys(schema: CollectionSchema, keys: list[Any]) -> list[Any]:
-    """Keys in the type of the collection's own; numbers may be written as texts."""
+    """Convert keys to the primary key's type. Integers may be given as strings."""
     is_text = schema.primary.data_type is DataType.VARCHAR
     try:
         return [text(key) if is_text else key if type(key) is int else int(str(key)) for key in keys]
@@ -252,7 +252,7 @@ def _ids(schema: CollectionSchema, ids: list[Any]) -> Column:
 def _search(
     caller: RestCaller, whole: b.ReadBody, body: b.SearchBody | b.SubSearchBody, schema: CollectionSchema
 ) -> SearchRequest:
-    """One search, without what a whole hybrid search says for all of its own."""
+    """Build one search request, without the options that a hybrid search sets for all sub-searches."""
     queries, kind = _queries(schema, body.anns_field, body.data)
     params = _search_params(body.search_params, body.params)
     params |= {"topk": str(body.limit), "offset": str(body.offset), "anns_field": body.anns_field}
@@ -275,7 +275,7 @@ def _search(
 
 
 def _search_params(params: Mapping[str, Any], legacy: Mapping[str, Any]) -> dict[str, str]:
-    """What stands beside `params` counts as if it stood in it, too."""
+    """Merge the search parameters. Those next to the nested `params` also count as members of it."""
     inner = params.get("params", {})
     if not isinstance(inner, dict):
         raise BadParameterError("searchParams.params must be a dict")
@@ -292,7 +292,7 @@ def _search_params(params: Mapping[str, Any], legacy: Mapping[str, Any]) -> dict
 
 
 def _queries(schema: CollectionSchema, name: str, data: list[Any]) -> tuple[np.ndarray, DataType]:
-    """The query vectors in the storage type of the field that is searched."""
+    """Return the query vectors in the storage type of the searched field."""
     field = schema.field(name) if name else next(iter(schema.vector_fields), None)
     if field is None or not data:
         return np.empty((0, 0), "<f4"), DataType.FLOAT_VECTOR
@@ -316,12 +316,12 @@ def _queries(schema: CollectionSchema, name: str, data: list[Any]) -> tuple[np.n
 
 
 def _are_lists(data: list[Any]) -> bool:
-    """Whether each query is a list of vectors, to be compared with whole lists."""
+    """Return whether each query is a list of vectors, to be compared with whole vector arrays."""
     return all(isinstance(one, list) and one and isinstance(one[0], list | str) for one in data)
 
 
 async def _answer(caller: RestCaller, reply: SearchReply) -> RestAnswer:
-    """The hits of all queries in one list; `topks` says how many belong to each."""
+    """Return the hits of all queries in one list. `topks` has each query's hit count."""
     if not len(reply.scores):
         return RestAnswer(data=[], cost=0)
     hits = await caller.converted(_size_bytes(reply), _hits, caller, reply)

@@ -27,11 +27,11 @@ _UNSERVED: Final = frozenset(
         *("externalSource", "externalField"),
     )
 )
-"""Members of later versions that change what a call means, refused where a body has no such member."""
+"""Members from later Milvus versions that change a call's meaning. A body type without them rejects them."""
 
 
 def body_of(kind: type, data: bytes) -> Any:
-    """The body as its type. RestError says what is missing or wrong, UnsupportedError what is not served."""
+    """Parse a body of type `kind`. Raises RestError if it is invalid, and UnsupportedError for unsupported members."""
     if not data.strip():
         raise BadFormatError("the request body should be nil, however {} is valid")
     try:
@@ -70,7 +70,7 @@ def _shape(kind: type) -> inspect.Type:
 
 
 def _meant(info: inspect.Type, value: Any) -> Any:
-    """What the type calls the members of objects, and no other ones."""
+    """Normalize member names to those of the type, recursively, and drop null and unknown members."""
     if isinstance(info, inspect.UnionType):
         for one in info.types:
             value = _meant(one, value)

@@ -1,4 +1,4 @@
-"""Rows as JSON objects into columns, as `rows.written` has it, and columns into rows."""
+"""Converts JSON rows to columns (through `rows.from_json`), and result columns to JSON rows."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _ELEMENTS: Final = {
     DataType.DOUBLE: "DoubleData",
     DataType.VARCHAR: "StringData",
 }
-"""How Milvus's REST names the elements of an array."""
+"""The member under which Milvus's REST API returns the elements of an array, by element type."""
 
 
 # --- into columns ---------------------------------------------------------------------------------------------------
@@ -72,8 +72,11 @@ def _fault(field: FieldSchema, column: Column | None, *, partial: bool) -> str:
 def rows_of(
     fields: Iterable[OutgoingField], wanted: Sequence[str], *, takes_int64: bool, row_count: int
 ) -> list[dict[str, Any]]:
-    """One object for each row. `wanted`: the output fields, by which keys of the dynamic field are chosen. Parts of an
-    array of structs come as a list of objects, as they were written."""
+    """Return one JSON object per row.
+
+    `wanted` are the output fields, which select the keys of the dynamic field. The sub-fields of a struct array are
+    combined into a list of objects, as they were written.
+    """
     rows: list[dict[str, Any]] = [{} for _ in range(row_count)]
     columns = tuple(fields)
     static = {one.field.name for one in columns if not one.field.is_dynamic}
@@ -100,7 +103,7 @@ def rows_of(
 
 
 def _element_lists(one: OutgoingField, *, takes_int64: bool) -> Sequence[list[Any] | None]:
-    """The elements of a part of an array of structs, row by row; None for a row without the array."""
+    """Return each row's elements of a struct array's sub-field, or None for a null row."""
     field = one.field
     values: Any = one.column.values
     if field.data_type is DataType.ARRAY:
@@ -121,7 +124,7 @@ def _vectors(row: bytes, field: FieldSchema) -> list[Any]:
 
 
 def values_of(one: OutgoingField, *, takes_int64: bool) -> list[Any]:
-    """The values of a column as JSON has them; null where a row has none."""
+    """Return a column's values in their JSON form, with None for nulls."""
     column, kind = one.column, one.field.data_type
     values = _plain(kind, one.field.element_type, column.values, takes_int64=takes_int64)
     if column.valid is None:
@@ -150,7 +153,7 @@ def _plain(kind: DataType, element: DataType, values: Any, *, takes_int64: bool)
 
 
 def _lists(values: pa.LargeListArray, element: DataType, *, takes_int64: bool) -> list[list[Any]]:
-    """The elements of each array, null where one is."""
+    """Return each array's elements, with None for nulls."""
     elements = values.values
     flat = _plain(element, DataType.NONE, from_arrow_numbers(filled(elements)), takes_int64=takes_int64)
     is_given = given(elements)
@@ -160,12 +163,12 @@ def _lists(values: pa.LargeListArray, element: DataType, *, takes_int64: bool) -
 
 
 def from_arrow_numbers(values: pa.Array) -> Any:
-    """Numbers as NumPy has them; texts as they are."""
+    """Convert an Arrow array to NumPy, unless it holds strings."""
     return values if pa.types.is_large_string(values.type) else values.to_numpy(zero_copy_only=False)
 
 
 def shortest(values: Any) -> list[Any]:
-    """Floats of 32 bits by the shortest decimal that means them: 0.1, not 0.10000000149011612."""
+    """Convert float32 values to their shortest round-trip decimals: 0.1, not 0.10000000149011612."""
     flat = pa.array(np.ascontiguousarray(values, np.float32).reshape(-1))
     decimal = pc.cast(pc.cast(flat, pa.string()), pa.float64()).to_numpy(zero_copy_only=False)
     return list(decimal.reshape(np.shape(values)).tolist())

@@ -1,4 +1,4 @@
-"""Snapshots of collections over REST, and the jobs that restore and export them."""
+"""REST handlers for collection snapshots and their restore and export jobs."""
 
 from __future__ import annotations
 
@@ -29,32 +29,32 @@ _Answering: TypeAlias = Callable[[RestCaller, Any], Coroutine[Any, Any, Any]]
 
 
 class SnapshotBody(b.CollectionBody, frozen=True, kw_only=True):
-    """A snapshot, by its collection and its name."""
+    """A snapshot, identified by its collection and name."""
 
     snapshot_name: b.Text
 
 
 class NewSnapshotBody(SnapshotBody, frozen=True, kw_only=True):
-    """`compactionProtectionSeconds` changes nothing: a snapshot keeps its own files."""
+    """A snapshot to create. `compactionProtectionSeconds` has no effect, because a snapshot pins its own files."""
 
     description: str = ""
     compaction_protection_seconds: int = 0
 
 
 class SnapshotPinBody(SnapshotBody, frozen=True, kw_only=True):
-    """For how long it must not be dropped; 0: for an hour."""
+    """A snapshot to protect from being dropped for `ttlSeconds` (0: one hour)."""
 
     ttl_seconds: int = 0
 
 
 class PinBody(b.Body, frozen=True, kw_only=True):
-    """What pinning a snapshot has answered."""
+    """The pin id that pinning a snapshot returned."""
 
     pin_id: int | b.Text
 
 
 class RestoreBody(b.Members, frozen=True, kw_only=True):
-    """The snapshot, and the collection that is made of it."""
+    """A snapshot to restore, and the collection to create from it."""
 
     snapshot_name: b.Text
     source_collection_name: b.Text
@@ -64,21 +64,24 @@ class RestoreBody(b.Members, frozen=True, kw_only=True):
 
 
 class SnapshotJobBody(b.Body, frozen=True, kw_only=True):
-    """A job, by its id."""
+    """The id of a restore or export job."""
 
     job_id: int | b.Text
 
 
 class ExportBody(SnapshotBody, frozen=True, kw_only=True):
-    """`targetS3Path`: a folder of the server's own store, or a URL that its operator allows. The server goes there with
-    its own credentials, so `externalSpec` is empty."""
+    """A snapshot to export.
+
+    `targetS3Path` is a directory of the server's own object store, or a URL that the operator has allowed. The server
+    uses its own credentials, so `externalSpec` must be empty.
+    """
 
     target_s3_path: b.Text
     external_spec: str = ""
 
 
 class RestoreExternalBody(b.Body, frozen=True, kw_only=True):
-    """`snapshotMetadataURI`: as the export said it. `externalSpec`: as there."""
+    """An exported snapshot to restore. `snapshotMetadataURI` comes from the export; `externalSpec` must be empty."""
 
     target_collection_name: b.Text
     snapshot_metadata_uri: b.Text = msgspec.field(name="snapshotMetadataURI")
@@ -90,10 +93,10 @@ def _request(caller: RestCaller, body: SnapshotBody) -> dict[str, Any]:
 
 
 def _number(given: int | str) -> int:
-    """An id, which clients send as a number or as text. BadParameterError."""
+    """Parse an id sent as a number or a string. Raises BadParameterError if it is not an integer."""
     number = whole_number(str(given))
     if number is None:
-        raise BadParameterError(f"{given!r} is no id")
+        raise BadParameterError(f"{given!r} is not a valid id")
     return number
 
 
@@ -219,4 +222,4 @@ SNAPSHOTS: Final[Mapping[str, tuple[type, _Answering]]] = {
     "jobs/snapshot/export/describe": (SnapshotJobBody, describe_export),
     "jobs/snapshot/restore_external": (RestoreExternalBody, restore_external),
 }
-"""Paths, the type of their bodies, and what answers them."""
+"""The body type and handler of each route."""

@@ -274,7 +274,7 @@ REFUSED: dict[str, tuple[InsertRequest, str]] = {
             updates=(at("numbers", "[0]"),),
             condition=WriteCondition("version", Comparison.GREATER_OR_EQUAL),
         ),
-        "take gt",
+        "use gt",
     ),
     "a row that must be there": (
         newer([1, 9], [9, 9], WriteCondition("version", Comparison.GREATER, MissingRow.REFUSE)),

@@ -1,8 +1,8 @@
 """Elanus: the Milvus architecture as a Python package.
 
-`elanus.connect("./demo.db")` gives a `pymilvus.MilvusClient` of a folder, `elanus.address("./demo.db")` a URI of it for
-libraries that make their own client; `elanus serve` runs a server. `elanus.write` and `elanus.read` move tables of
-pandas, Polars or Arrow to any Milvus server and back.
+`elanus.connect("./demo.db")` returns a `pymilvus.MilvusClient` for a local directory, and `elanus.address("./demo.db")`
+returns its URI for libraries that create their own client. `elanus serve` runs a server. `elanus.write` and
+`elanus.read` transfer pandas, Polars or Arrow tables to and from any Milvus server.
 """
 
 from importlib import import_module
@@ -21,7 +21,7 @@ compat.install()
 
 
 def __getattr__(name: str) -> object:
-    """What loads Arrow comes when it is asked for: `import elanus` stays quick."""
+    """Import `read` and `write` lazily, since they load Arrow and `import elanus` should stay fast."""
     if name in ("read", "write"):
         return getattr(import_module("elanus.exchange"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -208,7 +208,7 @@ def test_each_language_has_its_analyzer() -> None:
         ({"tokenizer": "standard", "filter": [{"type": "length"}]}, "lenth max param was none or not uint"),
         ({"tokenizer": "standard", "filter": [{"type": "stop"}]}, "stop filter stop_words can't be empty"),
         ({"tokenizer": "standard", "filter": [{"type": "stemmer", "language": "xx"}]}, "unsupport language: xx"),
-        ({"tokenizer": "standard", "filter": [{"type": "regex", "expr": "("}]}, "is no regular expression"),
+        ({"tokenizer": "standard", "filter": [{"type": "regex", "expr": "("}]}, "is not a valid regular expression"),
         ({"tokenizer": "standard", "filter": [{"type": "decompounder"}]}, "decompounder word list should be array"),
         ({"tokenizer": "standard", "filter": [{"type": "synonym", "synonyms": ["a b, c"]}]}, "has space between words"),
         ({"tokenizer": "standard", "filter": [{"type": "synonym", "synonyms": ["a=>b=>c"]}]}, "more than one"),

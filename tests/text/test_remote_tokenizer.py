@@ -45,7 +45,7 @@ def test_another_server_finds_the_words(server: TokenizerServer) -> None:
 
 @pytest.mark.parametrize(
     ("text", "message"),
-    [("down", "says UNAVAILABLE: not now"), ("mad", "a word stands outside of its text")],
+    [("down", "says UNAVAILABLE: not now"), ("mad", "offsets lie outside its text")],
 )
 def test_no_answer_is_no_empty_text(server: TokenizerServer, text: str, message: str) -> None:
     with pytest.raises(FunctionUnavailableError, match=message):
@@ -56,7 +56,7 @@ def test_no_answer_is_no_empty_text(server: TokenizerServer, text: str, message:
     ("how", "message"),
     [
         ({"endpoint": None}, "must set endpoint"),
-        ({"endpoint": "127.0.0.1:1"}, "is no address such as"),
+        ({"endpoint": "127.0.0.1:1"}, "is not an address such as"),
         (
             {"endpoint": "http://127.0.0.1:1"},
             "setting models.tokenizers of the server does not list http://127.0.0.1:1",

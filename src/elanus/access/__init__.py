@@ -1,1 +1,1 @@
-"""Who may do what: values and decisions, no I/O."""
+"""Role-based access control (RBAC): the policy as values, and authorization decisions. No I/O."""

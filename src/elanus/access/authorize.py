@@ -1,4 +1,4 @@
-"""The decision who may do what, made ready once for each policy and quick to ask."""
+"""Authorization decisions, precomputed once per policy for fast checks."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel, exp
 
 
 class _Role(NamedTuple):
-    """What a role's grants come to. `rights`: privileges by (database, object name), either of which may be `*`.
-    `collections`, as (database, name), and `databases`: what lists show, with `*` likewise."""
+    """The effect of a role's grants.
+
+    `rights` maps (database, object name) to privileges; either may be `*`. `collections`, as (database, name), and
+    `databases` are those visible in listings, also with `*`.
+    """
 
     rights: Mapping[tuple[str, str], frozenset[str]]
     collections: frozenset[tuple[str, str]]
@@ -23,8 +26,10 @@ _NOTHING: Final = _Role({}, frozenset(), frozenset())
 
 
 class Rights:
-    """Answers for one policy. `root` and whoever has the role `admin` may do everything, an unknown user nothing.
-    Lists show where a user was granted something; what everybody may do (`public`) does not count."""
+    """Authorization checks for one policy. `root` and `admin` members may do everything, unknown users nothing.
+
+    Listings show the objects on which a user has a grant; grants to `public` do not count.
+    """
 
     def __init__(self, policy: Policy) -> None:
         groups = {group.name: group.privileges for group in policy.groups}
@@ -42,17 +47,19 @@ class Rights:
         self._almighty = frozenset((ROOT, *(user.name for user in policy.users if ADMIN in user.roles)))
 
     def user(self, name: str) -> User | None:
-        """The user of that name."""
         return self._users.get(name)
 
     def has_role(self, user: str, role: str) -> bool:
-        """Whether the user has the role, as everybody has `public`."""
+        """Return whether the user has the role. Every user has `public`."""
         known = self._users.get(user)
         return known is not None and role in (PUBLIC, *known.roles)
 
     def allows(self, user: str, privilege: str, database: str, object_name: str) -> bool:
-        """Whether the user may. `object_name`: of the collection, resolved where the caller wrote an alias; of the user
-        for what is about users; `*` for calls about no single object."""
+        """Return whether the user has the privilege on the object.
+
+        `object_name` is the collection's name with any alias resolved, the user's name for user privileges, or `*` for
+        calls about no single object.
+        """
         if user in self._almighty:
             return True
         if user not in self._users:
@@ -65,14 +72,14 @@ class Rights:
         return False
 
     def sees_collection(self, user: str, database: str, name: str) -> bool:
-        """Whether a list of collections shows it to the user."""
+        """Return whether the collection is visible to the user in listings."""
         if user in self._almighty:
             return True
         wanted = ((database, name), (database, ANY), (ANY, name), (ANY, ANY))
         return any(not role.collections.isdisjoint(wanted) for role in self._own.get(user, ()))
 
     def sees_database(self, user: str, database: str) -> bool:
-        """Whether a list of databases shows it to the user."""
+        """Return whether the database is visible to the user in listings."""
         if user in self._almighty:
             return True
         return any(not role.databases.isdisjoint((database, ANY)) for role in self._own.get(user, ()))
@@ -91,15 +98,18 @@ def _role(grants: Iterable[Grant], meaning: Callable[[str, str], _Meaning]) -> _
 
 
 class _Meaning(NamedTuple):
-    """What grants of a name give, and whether lists show the collections that they name."""
+    """The privileges that a granted name expands to, and whether it makes its collections visible in listings."""
 
     privileges: frozenset[str]
     is_shown: bool
 
 
 def _meaning(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> _Meaning:
-    """A single privilege that is not about collections by its type does not show them, though it may have to do with
-    some (`DescribeCollection`)."""
+    """Expand a granted name.
+
+    A single privilege whose object type is not Collection does not make collections visible, even if it concerns them
+    (`DescribeCollection`).
+    """
     privileges = expanded(name, object_type, custom)
     about_collections = any(PRIVILEGES[one].level is PrivilegeLevel.COLLECTION for one in privileges)
     return _Meaning(privileges, about_collections and (object_type == ObjectType.COLLECTION or name not in PRIVILEGES))

@@ -1,4 +1,4 @@
-"""What can be changed about users and roles: each change knows the policy that comes of it, or refuses."""
+"""Changes to users and roles. Each change's `applied` returns the new policy or raises an error."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ DEFAULT_ROLES: Final = (ADMIN, PUBLIC)
 
 
 class CreateUser(msgspec.Struct, frozen=True, kw_only=True):
-    """`user` as it is to be kept."""
+    """Creates `user`, given as it is to be stored."""
 
     user: User
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the user."""
         if any(one.name == self.user.name for one in policy.users):
             raise RequestError(f"user already exists: {self.user.name}")
         if len(policy.users) >= USER_COUNT_MAX:
@@ -29,7 +28,7 @@ class CreateUser(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChangePassword(msgspec.Struct, frozen=True, kw_only=True):
-    """`old_hash`: that of the password which the caller knew. An empty description leaves the old one."""
+    """Changes a password. `old_hash` is the hash that the caller verified; an empty description keeps the old one."""
 
     user: str
     old_hash: str
@@ -41,7 +40,6 @@ class ChangePassword(msgspec.Struct, frozen=True, kw_only=True):
         return f"ChangePassword({self.user!r})"
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the new password."""
         old = user_of(policy, self.user)
         if old is None or old.password_hash != self.old_hash:
             raise WrongPasswordError(self.user)
@@ -55,14 +53,13 @@ class ChangePassword(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DescribeUser(msgspec.Struct, frozen=True, kw_only=True):
-    """Another description."""
+    """Changes a user's description."""
 
     user: str
     description: str
     modified_ms: int
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the new description."""
         old = user_of(policy, self.user)
         if old is None:
             raise UserNotFoundError
@@ -72,24 +69,22 @@ class DescribeUser(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropUser(msgspec.Struct, frozen=True, kw_only=True):
-    """One that is not there is dropped already."""
+    """Drops a user. Dropping a missing user is not an error."""
 
     user: str
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy without the user."""
         if self.user == ROOT:
             raise BuiltInError("root user cannot be deleted")
         return msgspec.structs.replace(policy, users=tuple(one for one in policy.users if one.name != self.user))
 
 
 class CreateRole(msgspec.Struct, frozen=True, kw_only=True):
-    """`role` as it is to be kept."""
+    """Creates `role`, given as it is to be stored."""
 
     role: Role
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the role."""
         if has_role(policy, self.role.name):
             raise RequestError(f'role [name:"{self.role.name}"] already exists')
         if len(policy.roles) >= ROLE_COUNT_MAX:
@@ -98,13 +93,12 @@ class CreateRole(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DescribeRole(msgspec.Struct, frozen=True, kw_only=True):
-    """Another description."""
+    """Changes a role's description."""
 
     role: str
     description: str
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the new description."""
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         described = (
@@ -115,13 +109,12 @@ class DescribeRole(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropRole(msgspec.Struct, frozen=True, kw_only=True):
-    """`forced`: with its grants. Users who had the role don't keep it."""
+    """Drops a role and removes it from its users. With `forced`, its grants are dropped too."""
 
     role: str
     forced: bool = False
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy without the role."""
         if self.role in DEFAULT_ROLES:
             raise BuiltInError(f"the role[{self.role}] is a default role, which can't be dropped")
         if not has_role(policy, self.role):
@@ -137,13 +130,12 @@ class DropRole(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GiveRole(msgspec.Struct, frozen=True, kw_only=True):
-    """To a user, who may have it already."""
+    """Assigns a role to a user. Idempotent."""
 
     user: str
     role: str
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy in which the user has the role."""
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         user = user_of(policy, self.user)
@@ -154,13 +146,12 @@ class GiveRole(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TakeRole(msgspec.Struct, frozen=True, kw_only=True):
-    """From a user, who may not have had it, or not be there."""
+    """Removes a role from a user. It is not an error if the user lacks the role or does not exist."""
 
     user: str
     role: str
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy in which the user has the role no more."""
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         user = user_of(policy, self.user)
@@ -171,19 +162,19 @@ def _without_role(user: User, role: str) -> User:
     return msgspec.structs.replace(user, roles=tuple(one for one in user.roles if one != role))
 
 
-# --- looking things up ----------------------------------------------------------------------------------------------
+# --- lookups --------------------------------------------------------------------------------------------------------
 def user_of(policy: Policy, name: str) -> User | None:
-    """The user of that name."""
+    """Return the user with this name, or None."""
     return next((user for user in policy.users if user.name == name), None)
 
 
 def with_user(policy: Policy, changed: User) -> Policy:
-    """The policy with this in place of the user of the same name."""
+    """Return the policy with `changed` replacing the user of the same name."""
     return msgspec.structs.replace(
         policy, users=tuple(changed if user.name == changed.name else user for user in policy.users)
     )
 
 
 def has_role(policy: Policy, name: str) -> bool:
-    """Whether there is a role of that name."""
+    """Return whether the role exists."""
     return any(role.name == name for role in policy.roles)

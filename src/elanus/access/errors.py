@@ -1,4 +1,4 @@
-"""Refusals of access control, with Milvus's codes and texts."""
+"""Access control errors, with Milvus's codes and messages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from elanus.model.errors import RequestError
 
 
 class WrongPasswordError(ElanusError):
-    """1400: told of a user that is not there, too."""
+    """The old password is wrong or the user does not exist."""
 
     code = 1400
 
@@ -16,7 +16,7 @@ class WrongPasswordError(ElanusError):
 
 
 class BuiltInError(ElanusError):
-    """1401: it comes with the server and stays."""
+    """A built-in user or role cannot be dropped."""
 
     code = 1401
 
@@ -25,7 +25,7 @@ class BuiltInError(ElanusError):
 
 
 class PrivilegeGroupNameError(ElanusError):
-    """1402."""
+    """The privilege group name is invalid."""
 
     code = 1402
 

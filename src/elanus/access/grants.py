@@ -1,4 +1,4 @@
-"""What can be changed about grants and privilege groups: each change knows the policy that comes of it, or refuses."""
+"""Changes to grants and privilege groups. Each change's `applied` returns the new policy or raises an error."""
 
 from __future__ import annotations
 
@@ -15,13 +15,12 @@ from elanus.model.schema import DEFAULT_DATABASE
 
 
 class ChangeGrant(msgspec.Struct, frozen=True, kw_only=True):
-    """Give a privilege, or take it with `revokes`. What is there already, or not there, is left so."""
+    """Grants a privilege, or revokes it if `revokes` is set. Idempotent."""
 
     grant: Grant
     revokes: bool = False
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the grant, or without it."""
         if not has_role(policy, self.grant.role):
             raise RoleNotFoundError
         check_grant(self.grant, groups_of(policy))
@@ -29,8 +28,10 @@ class ChangeGrant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChangeWideGrant(msgspec.Struct, frozen=True, kw_only=True):
-    """The same by the second version of the call, which names no type of objects: the privilege says how wide it
-    reaches. `database` and `collection` may be `*`."""
+    """A grant or revocation through the v2 API, which has no object type: the privilege determines the level.
+
+    `database` and `collection` may be `*`.
+    """
 
     role: str
     privilege: str
@@ -40,7 +41,6 @@ class ChangeWideGrant(msgspec.Struct, frozen=True, kw_only=True):
     revokes: bool = False
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the grant, or without it."""
         if not has_role(policy, self.role):
             raise RoleNotFoundError
         if self.privilege != ANY:
@@ -58,12 +58,11 @@ class ChangeWideGrant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CreateGroup(msgspec.Struct, frozen=True, kw_only=True):
-    """Without privileges."""
+    """Creates an empty privilege group."""
 
     name: str
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the group."""
         if self.name in PRIVILEGES or self.name in GROUPS or self.name == ALL:
             raise BadParameterError(
                 f"privilege group name [{self.name}] is defined by built in privileges or privilege groups in system"
@@ -74,12 +73,11 @@ class CreateGroup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropGroup(msgspec.Struct, frozen=True, kw_only=True):
-    """One that is not there is dropped already."""
+    """Drops a privilege group. Dropping a missing group is not an error."""
 
     name: str
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy without the group."""
         _refuse_built_in(self.name)
         user = next((grant.role for grant in policy.grants if grant.privilege == self.name), None)
         if user is not None:
@@ -90,15 +88,16 @@ class DropGroup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChangeGroup(msgspec.Struct, frozen=True, kw_only=True):
-    """Put privileges into a custom group, or take them out with `removes`. Groups among them stand for their members.
-    All that a group has is of one level."""
+    """Adds privileges to a custom group, or removes them if `removes` is set.
+
+    Group names expand to their members. All privileges of a group must have the same level.
+    """
 
     name: str
     privileges: tuple[str, ...]
     removes: bool = False
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with the changed group."""
         _refuse_built_in(self.name)
         groups = groups_of(policy)
         if self.name not in groups:
@@ -123,12 +122,12 @@ class ChangeGroup(msgspec.Struct, frozen=True, kw_only=True):
 
 # --- rules ----------------------------------------------------------------------------------------------------------
 def groups_of(policy: Policy) -> dict[str, tuple[str, ...]]:
-    """The custom groups by name."""
+    """Return the privileges of each custom group by name."""
     return {group.name: group.privileges for group in policy.groups}
 
 
 def members_of(name: str, groups: Mapping[str, Iterable[str]]) -> Iterable[str] | None:
-    """The single privileges behind the name of one or of a group; None where there is neither."""
+    """Return the privileges that a privilege or group name stands for, or None if it is unknown."""
     return (name,) if name in PRIVILEGES else GROUPS.get(name, groups.get(name))
 
 
@@ -138,7 +137,7 @@ def _refuse_built_in(name: str) -> None:
 
 
 def check_grant(grant: Grant, groups: Mapping[str, Iterable[str]]) -> None:
-    """That the object type has the privilege; groups are of the type `Global`."""
+    """Raise RequestError unless the object type has the privilege. Groups have the type `Global`."""
     if grant.object_type not in ObjectType.__members__.values():
         supported = " ".join(ObjectType)
         raise RequestError(
@@ -152,7 +151,7 @@ def check_grant(grant: Grant, groups: Mapping[str, Iterable[str]]) -> None:
 
 
 def _check_reach(wanted: ChangeWideGrant, groups: Mapping[str, Iterable[str]]) -> None:
-    """That it is wide enough for the privilege: for the widest level where a group has several."""
+    """Require the grant's scope to be wide enough for the privilege, or for the widest level in a group."""
     members = PRIVILEGES if wanted.privilege == ALL else members_of(wanted.privilege, groups)
     if members is None:
         raise RequestError(f"not found the privilege name[{wanted.privilege}]")
@@ -170,7 +169,7 @@ def _refuse_reach(rule: str, level: PrivilegeLevel, privilege: str) -> None:
 
 
 def _with_grant(policy: Policy, grant: Grant, revokes: bool) -> Policy:
-    """Grants are the same whoever gave them."""
+    """Add or remove a grant. Grants that differ only in their grantor are the same grant."""
     others = tuple(one for one in policy.grants if msgspec.structs.replace(one, grantor=grant.grantor) != grant)
     if not revokes:
         if len(others) < len(policy.grants):
@@ -179,9 +178,9 @@ def _with_grant(policy: Policy, grant: Grant, revokes: bool) -> Policy:
     return msgspec.structs.replace(policy, grants=others)
 
 
-# --- looking them up ------------------------------------------------------------------------------------------------
+# --- lookups --------------------------------------------------------------------------------------------------------
 class GrantQuestion(msgspec.Struct, frozen=True, kw_only=True):
-    """Grants of a role in a database (`*`: in any); of those what else is given, where it is."""
+    """Selects a role's grants in a database (`*`: any), filtered by the other fields that are not empty."""
 
     role: str
     object_type: str = ""
@@ -192,7 +191,7 @@ class GrantQuestion(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def found_grants(policy: Policy, wanted: GrantQuestion) -> tuple[Grant, ...]:
-    """Those that there are; what was granted in all databases is in each."""
+    """Return the matching grants. A grant on all databases matches every database."""
     if not has_role(policy, wanted.role):
         raise RoleNotFoundError
     return tuple(
@@ -207,21 +206,21 @@ def found_grants(policy: Policy, wanted: GrantQuestion) -> tuple[Grant, ...]:
     )
 
 
-# --- what goes or changes its name ----------------------------------------------------------------------------------
+# --- dropped and renamed objects ------------------------------------------------------------------------------------
 def without_collection(policy: Policy, database: str, name: str) -> Policy:
-    """The policy after a collection was dropped: whoever makes another of that name grants anew."""
+    """Remove the grants on a dropped collection, so that a new one with the same name does not inherit them."""
     grants = tuple(grant for grant in policy.grants if not _names(grant, database, name))
     return policy if len(grants) == len(policy.grants) else msgspec.structs.replace(policy, grants=grants)
 
 
 def without_database(policy: Policy, database: str) -> Policy:
-    """The policy after a database was dropped, likewise."""
+    """Remove the grants in a dropped database."""
     grants = tuple(grant for grant in policy.grants if grant.database != database)
     return policy if len(grants) == len(policy.grants) else msgspec.structs.replace(policy, grants=grants)
 
 
 def with_renamed(policy: Policy, old: tuple[str, str], new: tuple[str, str]) -> Policy:
-    """The policy after a collection, given as (database, name), has another name: grants on it go with it."""
+    """Move the grants on a renamed collection; `old` and `new` are (database, name)."""
     grants = tuple(
         msgspec.structs.replace(grant, database=new[0], object_name=new[1]) if _names(grant, *old) else grant
         for grant in policy.grants
@@ -230,5 +229,5 @@ def with_renamed(policy: Policy, old: tuple[str, str], new: tuple[str, str]) -> 
 
 
 def _names(grant: Grant, database: str, name: str) -> bool:
-    """Whether the grant is on this collection alone."""
+    """Return whether the grant is on exactly this collection."""
     return (grant.database, grant.object_name) == (database, name) and grant.object_type != ObjectType.USER

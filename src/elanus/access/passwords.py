@@ -1,6 +1,7 @@
-"""Passwords and the names of users: Milvus's rules, and bcrypt as Milvus keeps them.
+"""Milvus's rules for passwords and user names, and bcrypt hashes in Milvus's format.
 
-A hash or a check takes a core for tens of milliseconds: run them on a thread."""
+Hashing or verifying a password takes tens of milliseconds of CPU, so run it on a thread.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +16,13 @@ from elanus.model.errors import BadParameterError
 
 PASSWORD_BYTES_MIN: Final = 6
 PASSWORD_BYTES_MAX: Final = 72
-"""bcrypt looks at no more."""
+"""bcrypt ignores anything longer."""
 USER_NAME_LENGTH_MAX: Final = 32
 COST: Final = 10
-"""The base-two logarithm of the rounds."""
+"""The bcrypt cost: the base-two logarithm of the number of rounds."""
 
 _HASH: Final = re.compile(r"\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0-9]{21}[.Oeu][./A-Za-z0-9]{31}\Z")
-"""Of a cost that a server can bear. The salt's last character has two bits."""
+"""A bcrypt hash with an affordable cost (4 to 14). The salt's last character encodes only two bits."""
 _LETTER: Final = re.compile(r"[A-Za-z]")
 _USER_NAME: Final = re.compile(r"[A-Za-z0-9_.\-]+\Z")
 _USUAL: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -29,7 +30,7 @@ _OF_BCRYPT: Final = b"./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123
 
 
 class PasswordLengthError(BadParameterError):
-    """1100."""
+    """The password is too short or too long."""
 
     def __init__(self, length: int) -> None:
         bounds = f"[{length} out of range {PASSWORD_BYTES_MIN} <= value <= {PASSWORD_BYTES_MAX}]"
@@ -37,13 +38,13 @@ class PasswordLengthError(BadParameterError):
 
 
 def hashed(password: str, salt: bytes) -> str:
-    """What is kept of a password; `salt`: 16 random bytes."""
+    """Return the bcrypt hash of a password. `salt` is 16 random bytes."""
     text = b64encode(salt).rstrip(b"=").translate(bytes.maketrans(_USUAL, _OF_BCRYPT))
     return bcrypt.hashpw(password.encode(), b"$2b$%02d$%s" % (COST, text)).decode()
 
 
 def matches(password: str, password_hash: str) -> bool:
-    """Whether it is the password; never that of a user without one."""
+    """Verify a password against its hash. Nothing matches an empty hash."""
     sent = password.encode()
     if not password_hash or len(sent) > PASSWORD_BYTES_MAX or b"\0" in sent:
         return False
@@ -51,19 +52,19 @@ def matches(password: str, password_hash: str) -> bool:
 
 
 def is_hash(text: str) -> bool:
-    """Whether passwords can be checked against it."""
+    """Return whether `text` is a bcrypt hash that passwords can be verified against."""
     return _HASH.match(text) is not None
 
 
 def check_password(password: str) -> None:
-    """Refuse one that is too short or too long."""
+    """Raise PasswordLengthError if the password is too short or too long."""
     length = len(password.encode())
     if not PASSWORD_BYTES_MIN <= length <= PASSWORD_BYTES_MAX:
         raise PasswordLengthError(length)
 
 
 def check_user_name(name: str) -> None:
-    """A letter, then letters, digits and `_.-`, at most 32."""
+    """Require a letter followed by letters, digits and `_.-`, with at most 32 characters in total."""
     if not name:
         raise BadParameterError("the user name must not be empty")
     if len(name) > USER_NAME_LENGTH_MAX:

@@ -1,4 +1,4 @@
-"""All that access control knows, as one value: made by the coordinator, held whole by every proxy."""
+"""The whole RBAC state as one value, which the coordinator produces and every proxy caches in full."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PUBLIC = "public"
 
 
 class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """`password_hash`: bcrypt, as Milvus keeps it."""
+    """A user. `password_hash` is a bcrypt hash in Milvus's format."""
 
     name: str
     password_hash: str
@@ -27,15 +27,18 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Role(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Everybody has `public`; `admin` may do everything."""
+    """A role. Every user has `public`, and `admin` may do everything."""
 
     name: str
     description: str = ""
 
 
 class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """`object_type`: `Collection`, `Global` or `User`. `object_name` and `database` may be `*`. `privilege`: that of a
-    privilege or of a group of them, as clients write it (`Insert`)."""
+    """A privilege granted to a role.
+
+    `object_type` is `Collection`, `Global` or `User`. `object_name` and `database` may be `*`. `privilege` is the name
+    of a privilege or group as clients write it, such as `Insert`.
+    """
 
     role: str
     object_type: str
@@ -46,14 +49,14 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class PrivilegeGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A custom group."""
+    """A custom privilege group."""
 
     name: str
     privileges: tuple[str, ...] = ()
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """`version` grows with every change."""
+    """All users, roles, grants and groups. `version` increases with every change."""
 
     version: int = 0
     users: tuple[User, ...] = ()
@@ -72,4 +75,4 @@ FIRST_POLICY: Final = Policy(
         Grant(role=PUBLIC, object_type="Collection", object_name=ANY, privilege="IndexDetail", database=ANY),
     ),
 )
-"""Of a store in which nothing was said yet: `root` has the password `Milvus`."""
+"""The policy of a new store, in which `root` has the password `Milvus`."""

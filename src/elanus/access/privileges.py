@@ -1,7 +1,8 @@
-"""The catalogue of privileges: Milvus's names as clients write them, what each is about, and the built-in groups.
+"""The catalog of privileges: Milvus's names, their object types and levels, and the built-in groups.
 
-Two are not Milvus's: `BackupStore` and `RestoreStore` let `elanus backup` and `elanus restore` in. They are in no
-group, as the first reads everything and the second may bring users."""
+`BackupStore` and `RestoreStore` are specific to Elanus and authorize `elanus backup` and `elanus restore`. They are in
+no group, because the first can read everything and the second can add users.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +14,11 @@ from typing import Final, NamedTuple
 from elanus.access.policy import ANY
 
 ALL: Final = "All"
-"""Every privilege, as one."""
+"""The name that stands for all privileges."""
 
 
 class ObjectType(StrEnum):
-    """What a grant of the first version names."""
+    """The object type of a v1 grant."""
 
     GLOBAL = "Global"
     USER = "User"
@@ -25,7 +26,7 @@ class ObjectType(StrEnum):
 
 
 class PrivilegeLevel(StrEnum):
-    """How wide a grant of the second version reaches."""
+    """The scope of a v2 grant."""
 
     CLUSTER = "cluster"
     DATABASE = "database"
@@ -33,7 +34,7 @@ class PrivilegeLevel(StrEnum):
 
 
 class Privilege(NamedTuple):
-    """One privilege, or a built-in group of them."""
+    """The object type and level of a privilege or built-in group."""
 
     object_type: ObjectType
     level: PrivilegeLevel
@@ -43,7 +44,7 @@ def _names(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-# --- what there is --------------------------------------------------------------------------------------------------
+# --- privileges -----------------------------------------------------------------------------------------------------
 _OF_COLLECTIONS: Final = _names(
     """Load Release Compaction Insert Delete GetStatistics CreateIndex IndexDetail DropIndex Search Flush Query
     LoadBalance Import Upsert GetLoadingProgress GetLoadState CreatePartition DropPartition ShowPartitions HasPartition
@@ -64,7 +65,7 @@ _GLOBAL: Final = _names(
 
 # --- built-in groups ------------------------------------------------------------------------------------------------
 def _grown(*steps: str) -> tuple[frozenset[str], ...]:
-    """Groups of which each has what the one before has."""
+    """Return cumulative groups, each of which includes the previous one."""
     groups: list[frozenset[str]] = []
     for step in steps:
         groups.append(_names(step).union(*groups[-1:]))
@@ -111,7 +112,7 @@ GROUPS: Final[Mapping[str, frozenset[str]]] = MappingProxyType(
         for suffix, members in zip(("ReadOnly", "ReadWrite", "Admin"), groups, strict=True)
     }
 )
-"""The members of each built-in group. Those without a level in their name are older, and mix levels."""
+"""The members of each built-in group. Groups without a level in their name are legacy groups that mix levels."""
 
 IMPLIED: Final[Mapping[str, frozenset[str]]] = MappingProxyType(
     {
@@ -120,7 +121,7 @@ IMPLIED: Final[Mapping[str, frozenset[str]]] = MappingProxyType(
         "AlterCollectionSchema": _names("AddCollectionField"),
     }
 )
-"""What whoever has a privilege has, too."""
+"""The privileges that each privilege implies."""
 
 
 def _level(name: str) -> PrivilegeLevel:
@@ -137,12 +138,14 @@ _TYPES: Final = (
 PRIVILEGES: Final[Mapping[str, Privilege]] = MappingProxyType(
     {name: Privilege(object_type, _level(name)) for object_type, names in _TYPES for name in sorted(names)}
 )
-"""Every single privilege."""
+"""All individual privileges by name."""
 
 
 def expanded(name: str, object_type: str, custom: Mapping[str, Iterable[str]]) -> frozenset[str]:
-    """The single privileges that a grant of `name` gives: of a privilege, of a group, built-in or `custom`, or of `*`,
-    which is all that there is about objects of the type. Empty for a name that is not known."""
+    """Return the privileges that granting `name` confers, or an empty set if it is unknown.
+
+    `name` is a privilege, a built-in or `custom` group, or `*` for all privileges of the object type.
+    """
     if name == ALL or (name == ANY and object_type == ObjectType.GLOBAL):
         return frozenset(PRIVILEGES)
     if name == ANY:

@@ -1,4 +1,4 @@
-"""Putting back what a backup of access control holds, and what is true of all changes."""
+"""Restores an RBAC backup, and defines what all policy changes have in common."""
 
 from __future__ import annotations
 
@@ -30,13 +30,14 @@ from elanus.access.policy import ROOT, Policy
 
 
 class RestorePolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """Add all that is in `backup`, or nothing: refused where a name of it is taken. What comes with every server is
-    there already, and `root` keeps the password."""
+    """Atomically adds everything in `backup`, failing if any of its names is taken.
+
+    Built-in users and roles already exist and are skipped, so `root` keeps its password.
+    """
 
     backup: Policy
 
     def applied(self, policy: Policy) -> Policy:
-        """The policy with all of it."""
         for role in self.backup.roles:
             if role.name not in DEFAULT_ROLES:
                 policy = CreateRole(role=role).applied(policy)
@@ -76,13 +77,15 @@ PolicyChange = (
     | RestorePolicy
     | DescribeRole
 )
-"""Whatever a coordinator can be asked to change about access control. Processes of other releases know each by its
-place: what comes is added at the end."""
+"""Any change to the RBAC policy. Other releases identify each type by its position, so only append to this union."""
 
 
 def takes_away(change: PolicyChange) -> bool:
-    """Whether anybody may do less after it, or has another password. Also of one that finds all done already: whoever
-    did it may still wait for a proxy that goes by the old policy."""
+    """Return whether the change may revoke access or changes a password.
+
+    This holds even if the change turns out to be a no-op: the request that made it first may still be waiting for a
+    proxy with the old policy.
+    """
     if isinstance(change, ChangeGrant | ChangeWideGrant):
         return change.revokes
     if isinstance(change, ChangeGroup):

@@ -1,4 +1,4 @@
-"""The one error of the filter language."""
+"""Errors of the filter language."""
 
 from __future__ import annotations
 
@@ -6,8 +6,11 @@ from elanus.base.errors import ElanusError
 
 
 class FilterError(ElanusError):
-    """A filter that cannot be parsed, typed or served. The message names the reason, not the request it came with, and
-    ends with the `advice`: what to write instead, if that is known."""
+    """A filter is malformed, ill-typed or unsupported.
+
+    The message gives the reason, without the request's context, and ends with `advice` on what to write instead, if
+    known.
+    """
 
     code = 1100
     advice: str = ""
@@ -18,6 +21,6 @@ class FilterError(ElanusError):
 
 
 class UnknownFunctionError(FilterError):
-    """A call of a function that does not exist. Milvus finds it out when the filter is run, not when it is parsed."""
+    """The filter calls an unknown function. Milvus detects this at execution time, not at parse time."""
 
     code = 1100

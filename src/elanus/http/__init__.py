@@ -1,10 +1,10 @@
-"""An HTTP server for gRPC and for plain requests, HTTP/2 and HTTP/1.1 on one port.
+"""An HTTP server for gRPC and plain requests, with HTTP/2 and HTTP/1.1 on one port.
 
-It knows nothing of what it serves and imports nothing of this project. `server` listens and ends; `tls` encrypts;
-`greeting` sees by the first bytes which protocol a connection speaks; `http2` and `http1` are the two protocols;
-`headers` reads and writes header blocks; `grpc` is what gRPC adds to a request; `limits` bounds what one peer, and all
-of them, may take.
+It is independent of the application and imports nothing else from this project. `server` listens and shuts down; `tls`
+encrypts; `protocol_detection` picks the protocol from a connection's first bytes; `http2` and `http1` implement the
+protocols; `headers` is HPACK; `grpc` is the gRPC framing; `limits` bounds the resources of each peer and of all
+together.
 
-Why our own: no maintained server answers gRPC from Python at this cost without closing busy connections. A call takes a
-quarter of the processor time that it takes through grpc.aio.
+It exists because no maintained Python server handles gRPC this cheaply without closing busy connections. A call takes a
+quarter of the CPU time that it takes through grpc.aio.
 """

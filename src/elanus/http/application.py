@@ -1,4 +1,4 @@
-"""What a server serves: gRPC methods by their path, and one function for every other request."""
+"""The application interface: gRPC methods by path, and one handler for all other requests."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from elanus.http.headers import Headers
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Who is at the other end of a connection."""
+    """The client of a connection."""
 
     address: str
     """`host:port`, or `unix:`."""
     is_encrypted: bool = False
     certificate: Mapping[str, Any] | None = None
-    """The client's, as Python's `ssl` tells it, where one was asked for and verified."""
+    """The client certificate as Python's `ssl` decodes it, if one was requested and verified."""
     subject: str = ""
-    """Of that certificate, see `subject_of`; empty: there is none."""
+    """The certificate's subject (see `subject_of`), or empty if there is no certificate."""
 
 
 class GrpcCall(Protocol):
-    """What a gRPC method may ask about the call it answers."""
+    """The context of a call, as seen by a gRPC method."""
 
     @property
     def headers(self) -> Headers:
-        """Names and values as sent; names are in lower case."""
+        """The request headers as sent, with lower-case names."""
         ...
 
     @property
     def peer(self) -> Peer:
-        """Who calls."""
+        """The client."""
         ...
 
 
@@ -52,17 +52,17 @@ StreamHandler: TypeAlias = Callable[[bytes, GrpcCall], AsyncIterator[bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method with one request: `answer` gives one message, `stream` any number of them."""
+    """A gRPC method with a single request message. `answer` is unary; `stream` is server-streaming."""
 
     answer: UnaryHandler | None = None
     stream: StreamHandler | None = None
     runs_to_end: bool = False
-    """Whether a call that has begun goes on when its client gives up or goes away."""
+    """Whether a started call continues after its client cancels or disconnects."""
 
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """A plain HTTP request, whole. Header names are in lower case; `host` is among them for HTTP/2 too."""
+    """A complete plain HTTP request. Header names are in lower case, and `host` is present for HTTP/2 too."""
 
     method: str
     target: str
@@ -74,7 +74,7 @@ class HttpRequest:
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """Its answer. `content-length` and `date` are added."""
+    """A plain HTTP response. The server adds `content-length` and `date`."""
 
     status: int
     headers: Headers = ()
@@ -85,14 +85,14 @@ Respond: TypeAlias = Callable[[HttpRequest], Awaitable[HttpResponse]]
 
 
 async def nothing_here(request: HttpRequest) -> HttpResponse:
-    """For a server that speaks gRPC alone."""
+    """Respond with 404. This is the default for a gRPC-only server."""
     return HttpResponse(404, ((b"content-type", b"text/plain"),), b"this port speaks gRPC\n")
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """All that a server answers."""
+    """Everything that a server serves."""
 
     methods: Mapping[bytes, Method] = field(default_factory=dict)
-    """By path: `/package.Service/Method`."""
+    """The gRPC methods by path: `/package.Service/Method`."""
     respond: Respond = nothing_here

@@ -1,7 +1,7 @@
-"""From complete requests to answers: the site is called, deadlines and cancels are kept, failures told.
+"""Dispatches complete HTTP/2 requests to the application, enforces deadlines and cancellation, and reports errors.
 
-A call whose client gives up is cancelled, unless its method runs to its end. Either way it counts among the
-connection's requests until its work has ended.
+A call is cancelled when its client gives up, unless its method has `runs_to_end`. Either way it counts against the
+connection's request limit until its work has ended.
 """
 
 from __future__ import annotations
@@ -19,30 +19,30 @@ from elanus.http.headers import Headers, written
 from elanus.http.server_state import Host
 from elanus.http.stream import Exchange
 
-_UNEXPECTED: Final = "the server met an unexpected error"
+_UNEXPECTED: Final = "the server encountered an unexpected error"
 
 
 class ConnectionCalls:
-    """The requests of one connection."""
+    """The requests in flight on one connection."""
 
     def __init__(self, host: Host, sender: Sender, ended: Callable[[], None]) -> None:
-        """`ended` is called after each request that has, answered or not."""
+        """`ended` is called whenever a request ends, with or without a response."""
         self.open: dict[int, Exchange] = {}
-        """Requests that are not answered, by stream."""
+        """Requests without a response yet, by stream id."""
         self._host = host
         self._sender = sender
         self.answered = 0
         self._ended = ended
         self._left: set[Exchange] = set()
-        """Calls that go on after their client has gone."""
+        """Calls that keep running after their client has gone."""
 
     @property
     def count(self) -> int:
-        """Requests of this connection that the server has to do with."""
+        """The number of this connection's requests that the server is still working on."""
         return len(self.open) + len(self._left)
 
     def begin(self, exchange: Exchange) -> None:
-        """The request is complete."""
+        """Start handling a fully received request."""
         parts = exchange.body
         self._free(exchange)
         if exchange.is_grpc:
@@ -61,7 +61,7 @@ class ConnectionCalls:
         task.add_done_callback(partial(self._done, exchange))
 
     def drop(self, exchange: Exchange) -> None:
-        """Nobody wants the answer any more."""
+        """Abandon a request whose response is no longer wanted."""
         self.open.pop(exchange.number, None)
         self._free(exchange)
         if exchange.timer is not None:
@@ -71,20 +71,20 @@ class ConnectionCalls:
         self._ended()
 
     def drop_all(self) -> None:
-        """The client has gone."""
+        """Abandon all requests, because the client has disconnected."""
         for exchange in tuple(self.open.values()):
             self.drop(exchange)
 
     def fail(self, exchange: Exchange, status: grpc.Status, message: str) -> None:
-        """End a gRPC call without a further message."""
+        """End a gRPC call with an error status and no further messages."""
         self._sender.forget(exchange.number)
         self._end_with(exchange, (grpc.ended if exchange.has_begun else grpc.refused)(status, message))
 
     def refuse(self, exchange: Exchange, status: grpc.Status, code: int, message: str) -> None:
-        """End any request without a body: by gRPC's status, or by HTTP's."""
+        """End a request with an error and no body: `status` for gRPC, `code` for plain HTTP."""
         self._end_with(exchange, grpc.refused(status, message) if exchange.is_grpc else ((b":status", b"%d" % code),))
 
-    # --- answers ----------------------------------------------------------------------------------------------------
+    # --- responses --------------------------------------------------------------------------------------------------
     async def _grpc(self, exchange: Exchange, method: Method, head: bytes, content: bytes) -> None:
         try:
             message = self._message(exchange, head, content)
@@ -100,9 +100,9 @@ class ConnectionCalls:
             self.fail(exchange, error.status, error.message)
 
     def _message(self, exchange: Exchange, head: bytes, content: bytes) -> bytes:
-        """The one message of the request."""
+        """Return the request's single message, decompressed."""
         if len(head) < grpc.MESSAGE_HEAD_BYTES or int.from_bytes(head[1:], "big") != len(content) or head[0] > 1:
-            raise GrpcError(grpc.Status.INTERNAL, "the request is not one message")
+            raise GrpcError(grpc.Status.INTERNAL, "the request must contain exactly one message")
         if not head[0]:
             return content
         encoding = next((value for name, value in exchange.headers if name == b"grpc-encoding"), b"")
@@ -111,11 +111,13 @@ class ConnectionCalls:
         except ValueError as error:
             raise GrpcError(grpc.Status.RESOURCE_EXHAUSTED, str(error)) from error
         if plain is None:
-            raise GrpcError(grpc.Status.UNIMPLEMENTED, f"messages compressed by {encoding.decode(errors='replace')}")
+            raise GrpcError(
+                grpc.Status.UNIMPLEMENTED, f"unsupported message compression: {encoding.decode(errors='replace')}"
+            )
         return plain
 
     async def _stream(self, exchange: Exchange, method: Method, message: bytes) -> None:
-        """Messages one by one, each when the one before has left."""
+        """Stream the response messages, each after the previous one has been sent."""
         assert method.stream is not None
         self._sender.write(frame(HEADERS, END_HEADERS, exchange.number, grpc.HEAD))
         exchange.has_begun = True
@@ -137,14 +139,14 @@ class ConnectionCalls:
             self._sender.answer(exchange, head, (b"", b"" if method == "HEAD" else response.body), b"")
             self._end(exchange)
 
-    # --- ends -------------------------------------------------------------------------------------------------------
+    # --- completion -------------------------------------------------------------------------------------------------
     def _end_with(self, exchange: Exchange, headers: Headers) -> None:
         if exchange.number in self.open:
             self._sender.write(frame(HEADERS, END_HEADERS | END_STREAM, exchange.number, written(headers)))
             self._end(exchange)
 
     def _end(self, exchange: Exchange) -> None:
-        """It is answered, though perhaps not all of the answer has left."""
+        """Mark a request as answered. Part of the response may still be unsent."""
         del self.open[exchange.number]
         self._free(exchange)
         if exchange.timer is not None:
@@ -154,7 +156,7 @@ class ConnectionCalls:
 
     def _expire(self, exchange: Exchange) -> None:
         exchange.timer = None
-        self.fail(exchange, grpc.Status.DEADLINE_EXCEEDED, "the call took longer than its caller allows")
+        self.fail(exchange, grpc.Status.DEADLINE_EXCEEDED, "the call exceeded its deadline")
         self._cancel(exchange)
 
     def _cancel(self, exchange: Exchange) -> None:
@@ -167,7 +169,7 @@ class ConnectionCalls:
             exchange.task.cancel()
 
     def _done(self, exchange: Exchange, task: asyncio.Task[None]) -> None:
-        """The work of a call has ended, in whatever way."""
+        """Clean up after a call's task ends for any reason, and report its exception."""
         self._left.discard(exchange)
         self._host.left.discard(task)
         if task.cancelled():
@@ -178,7 +180,7 @@ class ConnectionCalls:
             self.refuse(exchange, grpc.Status.INTERNAL, 500, _UNEXPECTED)
 
     def _free(self, exchange: Exchange) -> None:
-        """The request's body is no longer kept here."""
+        """Release the request's body."""
         self._host.usage.buffered_bytes -= exchange.body_bytes
         exchange.body_bytes = 0
         exchange.body = []

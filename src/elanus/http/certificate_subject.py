@@ -1,4 +1,4 @@
-"""The subject of a certificate as one text."""
+"""Formats a certificate's subject as a string."""
 
 from __future__ import annotations
 
@@ -19,13 +19,15 @@ _SHORT: Final = {
     "surname": "SN",
     "userId": "UID",
 }
-"""Other names stand for themselves."""
+"""Abbreviations of attribute names; other names are used as they are."""
 _SPECIAL: Final = re.compile(r'[,+"\\<>;]|^[ #]| \Z|[^ -~]')
 
 
 def subject_of(certificate: Mapping[str, Any]) -> str:
-    """Of a certificate as Python's `ssl` tells it, in the form of RFC 2253, the most specific part first:
-    `CN=reader,O=Example`. It is what gRPC's own server calls `x509_subject`."""
+    """Format the subject of a certificate from Python's `ssl` as in RFC 2253, most specific part first.
+
+    An example is `CN=reader,O=Example`. gRPC's own server calls this `x509_subject`.
+    """
     return ",".join(
         "+".join(f"{_SHORT.get(name, name)}={_SPECIAL.sub(_escaped, value)}" for name, value in reversed(part))
         for part in reversed(certificate.get("subject", ()))

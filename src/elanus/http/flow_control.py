@@ -1,8 +1,8 @@
-"""The outgoing half of an HTTP/2 connection: answers as fast as peer and socket take them.
+"""The sending side of an HTTP/2 connection, with flow control and socket backpressure.
 
-An answer that fits into one frame and into the peer's windows, as most do, leaves in one write with its headers and
-trailers. Of any other one the unsent rest waits here; all that wait take turns, a frame each, so that a large answer
-does not hold up the small ones behind it.
+Most responses fit in one frame and in the peer's windows, and are sent in one write with their headers and trailers.
+The unsent rest of any other response is queued here. Queued responses are sent round-robin, one frame each, so that a
+large response does not block small ones.
 """
 
 from __future__ import annotations
@@ -21,22 +21,25 @@ from elanus.http.frames import (
 )
 
 SLICE_BYTES_MAX: Final = 256 * 1024
-"""One turn of an answer that waits, whatever frames the peer would take."""
+"""The most that a queued response sends per turn, even if the peer accepts larger frames."""
 
 
 class Usage:
-    """What all connections of a server hold together."""
+    """The memory used by all connections of a server."""
 
     __slots__ = ("buffered_bytes",)
 
     def __init__(self) -> None:
         self.buffered_bytes = 0
-        """Request bodies that are not complete, and answers that are not sent."""
+        """Bytes of incomplete request bodies and unsent responses."""
 
 
 class Outgoing:
-    """One stream's answer. `parts`: what is still to be sent; `trailers`: the block after it (empty: none), or None
-    while further messages may come."""
+    """The response on one stream.
+
+    `parts` is the unsent body. `trailers` is the header block that follows it (empty: none), or None while more
+    messages may come.
+    """
 
     __slots__ = ("number", "parts", "sent", "trailers", "window")
 
@@ -46,31 +49,31 @@ class Outgoing:
         self.parts: list[memoryview] = []
         self.trailers: bytes | None = None
         self.sent: asyncio.Future[None] | None = None
-        """Waited for by whoever has the next message."""
+        """Resolved when `parts` are sent; the producer of the next message awaits it."""
 
 
 class Sender:
-    """See the module's head."""
+    """Writes a connection's responses within its flow control windows."""
 
     def __init__(self, transport: asyncio.Transport, usage: Usage) -> None:
         self.window = FIRST_WINDOW_BYTES
         self.frame_bytes_max = FIRST_FRAME_BYTES_MAX
         self.is_paused = False
         self.moved_bytes = 0
-        """Ever sent of answers that had to wait."""
+        """Total bytes sent of responses that had to be queued."""
         self._transport = transport
         self._usage = usage
         self._held: list[bytes] | None = None
         self.waiting: dict[int, Outgoing] = {}
-        """Answers that wait for their reader, by stream."""
+        """Queued responses, by stream id."""
 
     # --- writing ----------------------------------------------------------------------------------------------------
     def hold(self) -> None:
-        """Collect what is written until `release`, so that it leaves in one call of the system."""
+        """Buffer writes until `release`, so that they take one system call."""
         self._held = []
 
     def release(self) -> None:
-        """Write what was held, then what a larger window lets go."""
+        """Flush the buffered writes, then send whatever an enlarged window now allows."""
         held, self._held = self._held, None
         if held:
             self._transport.write(held[0] if len(held) == 1 else b"".join(held))
@@ -78,15 +81,15 @@ class Sender:
             self.pump()
 
     def write(self, data: bytes) -> None:
-        """Frames that need no window."""
+        """Write frames that are not subject to flow control."""
         if self._held is None:
             self._transport.write(data)
         else:
             self._held.append(data)
 
-    # --- answers ----------------------------------------------------------------------------------------------------
+    # --- responses --------------------------------------------------------------------------------------------------
     def answer(self, to: Outgoing, head: bytes, parts: tuple[bytes, bytes], trailers: bytes) -> None:
-        """A whole answer: a block of headers, a body in two parts, and a block of trailers."""
+        """Send a complete response: a header block, a body in two parts, and a trailer block."""
         first, second = parts
         size = len(first) + len(second)
         number = to.number.to_bytes(4, "big")
@@ -106,7 +109,7 @@ class Sender:
         self.enqueue(to, parts, trailers)
 
     def enqueue(self, to: Outgoing, parts: tuple[bytes, ...], trailers: bytes | None) -> None:
-        """Further bytes of an answer whose headers were sent."""
+        """Queue more body bytes of a response whose headers were already sent."""
         to.parts += [memoryview(part) for part in parts if part]
         to.trailers = trailers
         self._usage.buffered_bytes += sum(map(len, parts))
@@ -115,19 +118,19 @@ class Sender:
             self.pump()
 
     def forget(self, number: int) -> None:
-        """The stream has ended; what waits of it is dropped."""
+        """Discard the unsent data of a closed stream."""
         to = self.waiting.pop(number, None)
         if to is not None:
             self._usage.buffered_bytes -= sum(map(len, to.parts))
             to.parts.clear()
 
     def forget_all(self) -> None:
-        """The connection is gone."""
+        """Discard all unsent data, because the connection is closed."""
         for number in tuple(self.waiting):
             self.forget(number)
 
     def pump(self) -> None:
-        """Send what windows and socket take, a frame of each answer in turn."""
+        """Send as much as the windows and the socket allow, one frame per response in turn."""
         moved = True
         while moved and self.waiting:
             moved = False
@@ -137,7 +140,7 @@ class Sender:
                 moved |= self._push(to)
 
     def _push(self, to: Outgoing) -> bool:
-        """Whether anything of it left."""
+        """Send the next frame of a response; return whether anything was sent."""
         if to.parts:
             part = to.parts[0]
             size = min(len(part), self.frame_bytes_max, self.window, to.window, SLICE_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""Frames of HTTP/2 (RFC 9113): their kinds and flags, how one is written, and what is wrong with one."""
+"""HTTP/2 frames (RFC 9113): types, flags, encoding and errors."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from elanus.http.limits import (
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEAD_BYTES: Final = 9
 NUMBER_MAX: Final = 0x7FFF_FFFF
-"""Largest number of a stream, and size of a window."""
+"""The largest stream id and window size."""
 FIRST_WINDOW_BYTES: Final = 65_535
 FIRST_FRAME_BYTES_MAX: Final = 16_384
 LAST_FRAME_BYTES_MAX: Final = 0xFF_FFFF
 
-# kinds, as plain numbers: they are compared for every frame
+# frame types, as plain ints because they are compared for every frame
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, WINDOW, CONTINUATION = range(10)
 
 END_STREAM: Final = 0x1
@@ -34,7 +34,7 @@ HEADER_TABLE_SIZE, ENABLE_PUSH, CONCURRENT_STREAMS, WINDOW_SIZE, FRAME_SIZE, HEA
 
 
 class Code(IntEnum):
-    """Why a stream or a connection ends."""
+    """HTTP/2 error codes."""
 
     NO_ERROR = 0
     PROTOCOL = 1
@@ -49,7 +49,7 @@ class Code(IntEnum):
 
 
 class ConnectionFault(Exception):
-    """The peer broke a rule, or took too much: the connection ends."""
+    """A connection error: the peer violated the protocol or exceeded a limit."""
 
     def __init__(self, code: Code, reason: str) -> None:
         super().__init__(reason)
@@ -58,7 +58,7 @@ class ConnectionFault(Exception):
 
 
 class StreamFault(Exception):
-    """One request breaks a rule: it ends, the connection goes on."""
+    """A stream error: one request is reset, and the connection stays open."""
 
     def __init__(self, number: int, code: Code) -> None:
         super().__init__(code.name)
@@ -67,27 +67,27 @@ class StreamFault(Exception):
 
 
 def frame(kind: int, flags: int, number: int, payload: bytes | memoryview = b"") -> bytes:
-    """One frame's bytes."""
+    """Encode one frame."""
     return b"".join((len(payload).to_bytes(3, "big"), bytes((kind, flags)), number.to_bytes(4, "big"), payload))
 
 
 def reset(number: int, code: Code) -> bytes:
-    """Ends a stream."""
+    """Encode a RST_STREAM frame."""
     return frame(RESET, 0, number, code.to_bytes(4, "big"))
 
 
 def going_away(last: int, code: Code, reason: str = "") -> bytes:
-    """Ends a connection; streams up to `last` are answered."""
+    """Encode a GOAWAY frame. Streams up to `last` will still be answered."""
     return frame(GOAWAY, 0, 0, last.to_bytes(4, "big") + code.to_bytes(4, "big") + reason.encode())
 
 
 def window(number: int, size: int) -> bytes:
-    """Lets the peer send `size` more bytes, on a stream or (0) on the connection."""
+    """Encode a WINDOW_UPDATE frame for a stream, or for the connection if `number` is 0."""
     return frame(WINDOW, 0, number, size.to_bytes(4, "big"))
 
 
 def greeting(limits: HttpLimits) -> bytes:
-    """What a server says first."""
+    """Encode the server's connection preface: its settings and initial window."""
     wanted = (
         (CONCURRENT_STREAMS, limits.requests_max),
         (WINDOW_SIZE, STREAM_WINDOW_BYTES),
@@ -99,7 +99,7 @@ def greeting(limits: HttpLimits) -> bytes:
 
 
 def settings(payload: bytes) -> list[tuple[int, int]]:
-    """Numbers and values of a frame of settings."""
+    """Decode the (id, value) pairs of a SETTINGS frame."""
     return [
         (int.from_bytes(payload[at : at + 2], "big"), int.from_bytes(payload[at + 2 : at + 6], "big"))
         for at in range(0, len(payload), 6)
@@ -107,16 +107,16 @@ def settings(payload: bytes) -> list[tuple[int, int]]:
 
 
 def unpadded(payload: bytes) -> bytes:
-    """What stands between the length of the padding and the padding."""
+    """Strip the pad length and padding from a payload."""
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFault(Code.PROTOCOL, "a frame is all padding")
+        raise ConnectionFault(Code.PROTOCOL, "a frame's padding exceeds its payload")
     return payload[1 : len(payload) - payload[0]]
 
 
 def check_priority(number: int, payload: bytes) -> None:
-    """Priorities are read and not followed."""
+    """Validate a priority field. Priorities are otherwise ignored."""
     if not number:
-        raise ConnectionFault(Code.PROTOCOL, "a priority without a stream")
+        raise ConnectionFault(Code.PROTOCOL, "a PRIORITY frame on stream 0")
     if len(payload) != 5:
         raise StreamFault(number, Code.FRAME_SIZE)
     if int.from_bytes(payload[:4], "big") & NUMBER_MAX == number:

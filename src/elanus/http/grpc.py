@@ -1,4 +1,4 @@
-"""What gRPC adds to an HTTP/2 request: messages with a head of five bytes, a time limit, a status in the trailers."""
+"""gRPC over HTTP/2: the five-byte message prefix, deadlines, compression, and the status in the trailers."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from elanus.http.headers import Headers, written
 
 CONTENT_TYPE: Final = b"application/grpc"
 MESSAGE_HEAD_BYTES: Final = 5
-"""Whether the message is compressed, and its length."""
+"""The compressed flag and the message length."""
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
 _PLAIN: Final = frozenset(range(0x20, 0x7F)) - {0x25}
-"""Bytes of a status message that are sent as they are."""
+"""The bytes of a status message that need no percent-encoding."""
 
 
 class Status(IntEnum):
-    """How a call ended."""
+    """gRPC status codes."""
 
     OK = 0
     CANCELLED = 1
@@ -36,13 +36,13 @@ class Status(IntEnum):
 
 _HEAD: Final[Headers] = ((b":status", b"200"), (b"content-type", CONTENT_TYPE))
 HEAD: Final = written(_HEAD)
-"""Headers of every answer with a message."""
+"""The headers of every response that has a message."""
 DONE: Final = written(((b"grpc-status", b"0"),))
-"""Trailers after the last message."""
+"""The trailers of a successful call."""
 
 
 def split(parts: Sequence[bytes]) -> tuple[bytes, bytes]:
-    """Head and content of the message in a request's body. Where it came in parts, it is copied only once."""
+    """Split a request body into the message prefix and content, copying a multi-part body only once."""
     if len(parts) > 1 and len(parts[0]) >= MESSAGE_HEAD_BYTES:
         first = memoryview(parts[0])
         return parts[0][:MESSAGE_HEAD_BYTES], b"".join((first[MESSAGE_HEAD_BYTES:], *parts[1:]))
@@ -51,12 +51,12 @@ def split(parts: Sequence[bytes]) -> tuple[bytes, bytes]:
 
 
 def ended(status: Status, message: str) -> Headers:
-    """Trailers that tell of a failure."""
+    """Return the trailers of a failed call."""
     return ((b"grpc-status", b"%d" % status), (b"grpc-message", _escaped(message.encode())))
 
 
 def refused(status: Status, message: str) -> Headers:
-    """The whole answer of a call that failed before any message was sent."""
+    """Return the trailers-only response of a call that failed before sending any message."""
     accepted = ((b"grpc-accept-encoding", b"identity,gzip,deflate"),) if status is Status.UNIMPLEMENTED else ()
     return (*_HEAD, *accepted, *ended(status, message))
 
@@ -66,14 +66,16 @@ def _escaped(text: bytes) -> bytes:
 
 
 def seconds_of(timeout: bytes) -> float | None:
-    """A `grpc-timeout`: up to eight digits and a unit. None: it is none."""
+    """Parse a `grpc-timeout` (up to eight digits and a unit) to seconds; return None if it is malformed."""
     digits, unit = timeout[:-1], _UNITS_S.get(timeout[-1:])
     return int(digits) * unit if unit and digits.isdigit() and len(digits) <= 8 else None
 
 
 def decompressed(message: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
-    """The message as it was before it was compressed. None: an encoding that is not known. ValueError: it is damaged,
-    or grows beyond `bytes_max`."""
+    """Decompress a message; return None if the encoding is unknown.
+
+    Raises ValueError if the message is corrupt or expands beyond `bytes_max`.
+    """
     bits = _WINDOW_BITS.get(encoding)
     if bits is None:
         return None

@@ -1,11 +1,11 @@
-"""Header blocks of HTTP/2 (HPACK, RFC 7541): reading them with the connection's table, and writing them without.
+"""HPACK (RFC 7541): decodes header blocks with the connection's dynamic table, and encodes them without it.
 
-What a block means depends on its bytes and on the table, which changes only when a block adds to it. So blocks are
-remembered until the next change: clients that send the same headers with each call are read by one look-up. Of those
-that also send the time, only that is read.
+A block's meaning depends only on its bytes and on the table, which changes only when a block adds to it. So decoded
+blocks are cached until the next change, and a client that sends the same headers with each call costs one lookup. If
+only one header differs, such as the timeout, only that header is decoded.
 
-The fixed tables and the Huffman code are those of the package `hpack`. Written blocks refer to nothing, so that they
-can be made once and sent on any connection.
+The static table and the Huffman code come from the `hpack` package. Encoded blocks use only literals, so they can be
+built once and sent on any connection.
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
 _STATIC: Final[tuple[tuple[bytes, bytes], ...]] = tuple(HeaderTable.STATIC_TABLE)
 _ENTRY_BYTES: Final = 32
-"""What RFC 7541 adds for each entry."""
+"""The per-entry overhead defined by RFC 7541."""
 _INTEGER_SHIFT_MAX: Final = 28
 _BLOCKS_KEPT_MAX: Final = 64
 _BLOCK_KEPT_BYTES_MAX: Final = 1024
 _ONE_BYTES_MAX: Final = HEADER_TABLE_BYTES + 2 * _BLOCK_KEPT_BYTES_MAX
-"""More than one header of such a block can have: its name may stand in the table, and codes are shorter than texts."""
+"""An upper bound on one decoded header of a cached block: its name may be in the table, and Huffman codes expand."""
 _TEXTS_KEPT_MAX: Final = 4096
 _TEXT_KEPT_BYTES_MAX: Final = 64
 _texts: dict[bytes, bytes] = {}
-"""Huffman codes that were met, decoded: names and common values, the same for all connections."""
+"""A cache of decoded Huffman strings, mostly names and common values, shared by all connections."""
 
 
 class HeaderError(Exception):
-    """A block that breaks the rules; the connection's table is lost with it."""
+    """A header block is malformed, which leaves the connection's dynamic table unusable."""
 
 
 class HeadersTooLargeError(HeaderError):
-    """A block that decodes to more than was allowed."""
+    """A header block decodes to more than the size limit."""
 
 
 class _Last(NamedTuple):
-    """A block, as one number, and where each of its headers begins, and the last one ends."""
+    """A decoded block: its bytes as one integer, its headers, and their offsets followed by the block's length."""
 
     block: int
     headers: Headers
@@ -52,7 +52,7 @@ class _Last(NamedTuple):
 
 
 class HeaderReader:
-    """Reads the blocks of one connection, in order."""
+    """The HPACK decoder of one connection. Blocks must be passed in order."""
 
     __slots__ = ("_blocks", "_bytes_max", "_last", "_table", "_table_bytes", "_table_bytes_max")
 
@@ -63,10 +63,10 @@ class HeaderReader:
         self._table_bytes_max = HEADER_TABLE_BYTES
         self._blocks: dict[bytes, Headers] = {}
         self._last: _Last | None = None
-        """The last small one that was read as a whole, until the table changes."""
+        """The last small block that was fully decoded, until the table changes."""
 
     def read(self, block: bytes) -> Headers:
-        """Names and values in the order sent. HeaderError."""
+        """Decode a block into its headers, in order. Raises HeaderError if it is malformed."""
         known = self._blocks.get(block)
         if known is not None:
             return known
@@ -76,14 +76,16 @@ class HeaderReader:
                 return like_last
             headers, changed = self._decoded(block)
         except (IndexError, HPACKDecodingError) as error:
-            raise HeaderError("a header block ends too early, or names what is not there") from error
+            raise HeaderError("a header block is truncated or refers to a missing table entry") from error
         if not changed and len(block) <= _BLOCK_KEPT_BYTES_MAX and len(self._blocks) < _BLOCKS_KEPT_MAX:
             self._blocks[block] = headers
         return headers
 
     def _but_for_one(self, block: bytes) -> Headers | None:
-        """The headers of a block that is the last one but for one header, which has nothing to do with the table and is
-        as long as it was. None: it is another one."""
+        """Decode a block that differs from the last in only one non-indexed header of the same length.
+
+        Returns None for any other block.
+        """
         last = self._last
         if last is None or len(block) != last.begins[-1]:
             return None
@@ -102,7 +104,7 @@ class HeaderReader:
         return (*last.headers[:place], (name, value), *last.headers[place + 1 :]) if at == end else None
 
     def _decoded(self, block: bytes) -> tuple[Headers, bool]:
-        """The headers, and whether the table was changed."""
+        """Decode a whole block; return its headers and whether it changed the table."""
         found: list[tuple[bytes, bytes]] = []
         begins: list[int] = []
         at, size, changed = 0, 0, False
@@ -163,7 +165,7 @@ class HeaderReader:
 
 
 def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
-    """A number whose first bits stand in the byte at `at`, and where the next thing begins."""
+    """Decode a prefixed integer at `at`; return it and the next offset."""
     number = block[at] & mask
     at += 1
     if number < mask:
@@ -185,7 +187,7 @@ def _text(block: bytes, at: int) -> tuple[bytes, int]:
     length, at = _integer(block, at, 0x7F)
     end = at + length
     if end > len(block):
-        raise HeaderError("a text in a header block ends after it")
+        raise HeaderError("a string extends past the end of its header block")
     text = block[at:end]
     return (_uncoded(text) if is_coded else text), end
 
@@ -200,7 +202,7 @@ def _uncoded(text: bytes) -> bytes:
 
 
 def written(headers: Headers) -> bytes:
-    """A block that any connection can read: literals, neither coded nor kept by the reader. `:status` comes first."""
+    """Encode headers as non-indexed literals without Huffman coding. `:status` must come first."""
     return b"".join(b"\0" + _sized(name) + _sized(value) for name, value in headers)
 
 

@@ -1,4 +1,4 @@
-"""One HTTP/1.1 connection: a request at a time, by the rules of `h11`."""
+"""One HTTP/1.1 connection, parsed by `h11`, serving one request at a time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.http.server_state import Host
 
 
 class Http1Connection(asyncio.Protocol):
-    """While a request is answered nothing more is read, so that a client cannot pile up requests here."""
+    """An HTTP/1.1 connection. Reading pauses while a request is handled, so pipelined requests cannot pile up."""
 
     def __init__(self, host: Host, transport: asyncio.Transport, peer: Peer) -> None:
         self._host = host
@@ -34,20 +34,19 @@ class Http1Connection(asyncio.Protocol):
 
     # --- the transport ----------------------------------------------------------------------------------------------
     def data_received(self, data: bytes) -> None:
-        """The next bytes."""
         self._moved += len(data)
         self._patience.look_later()
         self._protocol.receive_data(data)
         self._advance()
 
     def eof_received(self) -> bool:
-        """A client that has sent all it will still gets its answer."""
+        """Stay open for a pending response after the client half-closes."""
         self._protocol.receive_data(b"")
         self._advance()
         return self._task is not None
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Nobody waits for the answer."""
+        """Cancel the pending request and release its resources."""
         self._patience.end()
         self._free()
         if self._task is not None:
@@ -55,23 +54,22 @@ class Http1Connection(asyncio.Protocol):
         self._host.ended(self)
 
     def pause_writing(self) -> None:
-        """The client reads slowly."""
         self._is_paused = True
 
     def resume_writing(self) -> None:
-        """It has caught up: on with the next request."""
+        """Continue with the next request once the write buffer has drained."""
         self._is_paused = False
         if self._task is None:
             self._next()
 
     def retire(self) -> None:
-        """End after the request under way."""
+        """Close after the request in flight."""
         self._is_ending = True
         if self._task is None and self._request is None:
             self._transport.close()
 
     def cut(self) -> None:
-        """End at once."""
+        """Abort the connection."""
         self._transport.abort()
 
     def _waits(self) -> bool:
@@ -136,7 +134,7 @@ class Http1Connection(asyncio.Protocol):
         error = task.exception()
         if error is not None:
             self._host.report(error)
-            self._refuse(500, "the server met an unexpected error\n")
+            self._refuse(500, "the server encountered an unexpected error\n")
             return
         response = task.result()
         headers = list(self._host.completed(response))
@@ -160,7 +158,7 @@ class Http1Connection(asyncio.Protocol):
             self._transport.close()
 
     def _refuse(self, status: int, text: str) -> None:
-        """Answer a request that is not complete, and end the connection, as nobody knows where the next one begins."""
+        """Reject an incomplete request and close the connection, since the next request's start is unknown."""
         self._free()
         if self._protocol.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             body = text.encode()
@@ -183,6 +181,6 @@ class Http1Connection(asyncio.Protocol):
 
 
 async def _answer(response: Any) -> HttpResponse:
-    """A task needs a coroutine, and the site may give anything that can be awaited."""
+    """Wrap the application's awaitable in the coroutine that a task requires."""
     answer: HttpResponse = await response
     return answer

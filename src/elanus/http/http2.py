@@ -1,12 +1,12 @@
-"""One HTTP/2 connection: frames in, complete requests out (RFC 9113).
+"""One HTTP/2 connection (RFC 9113): parses frames into complete requests.
 
-Most calls are a header block and a body that come in one read and leave in one write; that way is short on purpose. A
-breach of the protocol ends the stream or the connection. What could exhaust a server without breaching anything is
-bounded by `HttpLimits`: frames that bring no request on are counted, and a peer that makes the server wait has to move
-something now and then.
+Most calls are a header block and a body that arrive in one read and are answered in one write; that path is
+deliberately short. A protocol violation ends the stream or the connection. `HttpLimits` bounds whatever could exhaust
+the server without violating the protocol: frames that advance no request are counted, and a peer that keeps the server
+waiting must make regular progress.
 
-An end by `retire` is told twice: first without a limit, so that requests on their way are still answered, then, after a
-ping has come back, with the last request that was taken.
+`retire` sends GOAWAY twice: first with the maximum stream id, so that requests in transit are still answered, and then,
+once a ping has been acknowledged, with the last accepted stream id.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ from elanus.http.server_state import Host
 from elanus.http.stream import Exchange
 
 _CONTROL_BACKLOG_BYTES_MAX: Final = 1024 * 1024
-"""Replies to pings and settings that a peer doesn't read."""
+"""The limit on unread ping and settings acknowledgements."""
 _IDLE_FRAMES_ALLOWED: Final = 4
-"""For each answer and each slice of a large one: clients send window updates and pings beside them."""
+"""Idle frames credited per response and per frame of a large one, since clients send window updates and pings."""
 _CLOSE_S_MAX: Final = 10.0
-"""A peer that was told why its connection ends has this long to read it."""
+"""How long a peer has to read the GOAWAY after a connection error."""
 _FAREWELL: Final = b"farewell"
 _NO_MEMORY: Final = "too many requests are being received at once: try again"
 
 
 class Http2Connection(asyncio.Protocol):
-    """See the module's head. Made when the preface has been read."""
+    """An HTTP/2 connection, created once the client preface has been read."""
 
     def __init__(self, host: Host, transport: asyncio.Transport, peer: Peer) -> None:
         self._host = host
@@ -54,29 +54,28 @@ class Http2Connection(asyncio.Protocol):
         self._reader = HeaderReader(host.limits.header_bytes_max)
         self._rest = b""
         self._partial: tuple[int, int, int] | None = None
-        """Of a data frame that has not come whole: its flags, its stream, and how many bytes are to come."""
+        """The flags, stream id and remaining byte count of a partly received DATA frame."""
         self._block: tuple[int, int, list[bytes]] | None = None
-        """Of a header block that has not come whole: flags, stream, fragments."""
+        """The flags, stream id and fragments of a partly received header block."""
         self._forgotten: dict[int, None] = {}
-        """Streams that were ended here while the peer may still send on them."""
+        """Streams that the server has reset but on which the peer may still send."""
         self._last = 0
         self._first_window = frames.FIRST_WINDOW_BYTES
         self._received = 0
-        """Bytes that were not given back to the connection's window yet."""
+        """Received bytes not yet returned to the connection's window."""
         self._idle_frames = 0
         self._idle_since = (host.loop.time(), 0, 0.0)
-        """Time, answers and slices when they were last set off."""
+        """The time, response count and sent frame count when idle frames were last credited."""
         self._is_greeted = False
         self._is_ending = False
         self._end: asyncio.TimerHandle | None = None
         self._body_bytes = 0
-        """Of all requests so far."""
+        """The total body bytes received."""
         self._patience = Patience(host.loop, host.limits, self._waits, self._progress, transport.abort)
         transport.write(frames.greeting(host.limits))
 
     # --- the transport ----------------------------------------------------------------------------------------------
     def data_received(self, data: bytes) -> None:
-        """The next bytes."""
         self._sender.hold()
         try:
             self._take(data)
@@ -91,7 +90,7 @@ class Http2Connection(asyncio.Protocol):
         self._close_when_done()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Nobody waits for the answers."""
+        """Abandon all requests and release their resources."""
         self._patience.end()
         if self._end is not None:
             self._end.cancel()
@@ -100,18 +99,17 @@ class Http2Connection(asyncio.Protocol):
         self._host.ended(self)
 
     def pause_writing(self) -> None:
-        """The peer reads slowly."""
         self._sender.is_paused = True
 
     def resume_writing(self) -> None:
-        """The peer has caught up."""
+        """Resume sending queued responses."""
         self._sender.is_paused = False
         self._sender.pump()
         self._close_when_done()
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- shutdown ---------------------------------------------------------------------------------------------------
     def retire(self) -> None:
-        """Ask the client to go elsewhere; answer what it has sent."""
+        """Start a graceful shutdown: send GOAWAY and finish the requests already sent."""
         if not self._is_ending:
             self._is_ending = True
             notice = frames.going_away(frames.NUMBER_MAX, Code.NO_ERROR)
@@ -119,7 +117,7 @@ class Http2Connection(asyncio.Protocol):
             self._end = self._host.loop.call_later(self._limits.end_s_max, self.cut)
 
     def cut(self) -> None:
-        """End at once."""
+        """Abort the connection."""
         self._transport.abort()
 
     def _close_when_done(self) -> None:
@@ -127,13 +125,13 @@ class Http2Connection(asyncio.Protocol):
             self._transport.close()
 
     def _ended(self) -> None:
-        """A request has; what was written last must leave before the connection does."""
+        """Handle the end of a request. Closing is deferred so that the last write is flushed first."""
         if self._is_ending:
             self._host.loop.call_soon(self._close_when_done)
 
-    # --- silence and noise ------------------------------------------------------------------------------------------
+    # --- stalls and floods ------------------------------------------------------------------------------------------
     def _waits(self) -> bool:
-        """Whether it is the peer's turn: to go on with a request, or to read an answer."""
+        """Return whether the server is waiting for the peer to finish a request or to read a response."""
         return bool(
             self._rest
             or self._partial
@@ -146,7 +144,7 @@ class Http2Connection(asyncio.Protocol):
         return self._sender.moved_bytes + self._body_bytes, self._calls.answered
 
     def _count_idle(self) -> None:
-        """A frame that brings no request on. Answers and time take some back."""
+        """Count a frame that advances no request. Responses and elapsed time earn credit against the count."""
         self._idle_frames += 1
         if self._idle_frames <= self._limits.idle_frames_max:
             return
@@ -155,13 +153,13 @@ class Http2Connection(asyncio.Protocol):
         earned = seconds * self._limits.idle_frames_per_s + _IDLE_FRAMES_ALLOWED * (answers + slices)
         self._idle_frames, self._idle_since = max(0, self._idle_frames - int(earned)), now
         if self._idle_frames > self._limits.idle_frames_max:
-            raise ConnectionFault(Code.CALM, "too many frames that bring no request on")
+            raise ConnectionFault(Code.CALM, "too many frames that advance no request")
 
     def _reply(self, data: bytes) -> None:
-        """To a ping or to settings."""
+        """Acknowledge a ping or settings frame."""
         self._count_idle()
         if self._sender.is_paused and self._transport.get_write_buffer_size() > _CONTROL_BACKLOG_BYTES_MAX:
-            raise ConnectionFault(Code.CALM, "replies are not read")
+            raise ConnectionFault(Code.CALM, "the peer is not reading acknowledgements")
         self._sender.write(data)
 
     # --- frames -----------------------------------------------------------------------------------------------------
@@ -199,7 +197,7 @@ class Http2Connection(asyncio.Protocol):
         self._rest = data[at:]
 
     def _more_data(self, data: bytes) -> bytes:
-        """The next part of a data frame; gives what stands after the frame."""
+        """Consume the next part of a partial DATA frame, and return the bytes after the frame."""
         assert self._partial is not None
         flags, number, left = self._partial
         piece = data[:left]
@@ -220,7 +218,7 @@ class Http2Connection(asyncio.Protocol):
             self._calls.drop(exchange)
 
     def _forget(self, number: int) -> None:
-        """Frames that still come of this stream are passed over."""
+        """Ignore any further frames on this stream."""
         self._forgotten[number] = None
         if len(self._forgotten) > FORGOTTEN_STREAMS_MAX:
             del self._forgotten[next(iter(self._forgotten))]
@@ -230,13 +228,13 @@ class Http2Connection(asyncio.Protocol):
             raise ConnectionFault(Code.PROTOCOL, "a header block was interrupted")
         if not self._is_greeted:
             if kind != frames.SETTINGS or flags & frames.ACKNOWLEDGED:
-                raise ConnectionFault(Code.PROTOCOL, "the first frame has to be one of settings")
+                raise ConnectionFault(Code.PROTOCOL, "the first frame must be SETTINGS")
             self._is_greeted = True
         if kind == frames.HEADERS:
             self._headers(flags, number, payload)
         elif kind == frames.DATA:
             if not number:
-                raise ConnectionFault(Code.PROTOCOL, "data without a stream")
+                raise ConnectionFault(Code.PROTOCOL, "a DATA frame on stream 0")
             if flags & frames.PADDED:
                 plain = frames.unpadded(payload)
                 self._give_back(number, len(payload) - len(plain))
@@ -253,10 +251,10 @@ class Http2Connection(asyncio.Protocol):
 
     def _rare(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         if kind in (frames.PING, frames.SETTINGS, frames.GOAWAY) and number:
-            raise ConnectionFault(Code.PROTOCOL, "a frame of the connection names a stream")
+            raise ConnectionFault(Code.PROTOCOL, "a connection-level frame has a stream id")
         if kind == frames.PING:
             if len(payload) != 8:
-                raise ConnectionFault(Code.FRAME_SIZE, "a ping has eight bytes")
+                raise ConnectionFault(Code.FRAME_SIZE, "a PING frame must have eight bytes")
             if not flags & frames.ACKNOWLEDGED:
                 self._reply(frame(frames.PING, frames.ACKNOWLEDGED, 0, payload))
             elif self._is_ending and payload == _FAREWELL:
@@ -264,13 +262,13 @@ class Http2Connection(asyncio.Protocol):
                 self._host.loop.call_soon(self._close_when_done)
         elif kind == frames.SETTINGS:
             if len(payload) % 6 or (flags & frames.ACKNOWLEDGED and payload):
-                raise ConnectionFault(Code.FRAME_SIZE, "settings have six bytes each")
+                raise ConnectionFault(Code.FRAME_SIZE, "a SETTINGS frame must have six bytes per setting")
             if not flags & frames.ACKNOWLEDGED:
                 for setting, value in frames.settings(payload):
                     self._set(setting, value)
                 self._reply(frame(frames.SETTINGS, frames.ACKNOWLEDGED, 0))
         elif kind == frames.PUSH:
-            raise ConnectionFault(Code.PROTOCOL, "clients push nothing")
+            raise ConnectionFault(Code.PROTOCOL, "clients must not send PUSH_PROMISE")
         else:
             if kind == frames.PRIORITY:
                 frames.check_priority(number, payload)
@@ -289,11 +287,11 @@ class Http2Connection(asyncio.Protocol):
                 raise ConnectionFault(Code.PROTOCOL, "a frame size is out of range")
             self._sender.frame_bytes_max = value
         elif setting == frames.ENABLE_PUSH and value > 1:
-            raise ConnectionFault(Code.PROTOCOL, "push is on or off")
+            raise ConnectionFault(Code.PROTOCOL, "SETTINGS_ENABLE_PUSH must be 0 or 1")
 
     def _more_window(self, number: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(Code.FRAME_SIZE, "a window update has four bytes")
+            raise ConnectionFault(Code.FRAME_SIZE, "a WINDOW_UPDATE frame must have four bytes")
         self._count_idle()
         more = int.from_bytes(payload, "big") & frames.NUMBER_MAX
         to = self._sender if not number else self._calls.open.get(number) or self._sender.waiting.get(number)
@@ -303,16 +301,16 @@ class Http2Connection(asyncio.Protocol):
         to.window += more
         if not more or to.window > frames.NUMBER_MAX:
             code = Code.FLOW_CONTROL if more else Code.PROTOCOL
-            raise StreamFault(number, code) if number else ConnectionFault(code, "a wrong window update")
+            raise StreamFault(number, code) if number else ConnectionFault(code, "an invalid WINDOW_UPDATE frame")
 
     def _check_known(self, number: int) -> None:
-        """A stream that has ended may still be spoken of; one that never was may not."""
+        """Allow frames on a closed stream, but not on one that was never opened."""
         if number > self._last or not number & 1:
             raise ConnectionFault(Code.PROTOCOL, "a frame names a stream that was never opened")
 
     def _reset(self, number: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(Code.FRAME_SIZE, "a reset has four bytes")
+            raise ConnectionFault(Code.FRAME_SIZE, "a RST_STREAM frame must have four bytes")
         self._check_known(number)
         self._count_idle()
         exchange = self._calls.open.get(number)
@@ -324,7 +322,7 @@ class Http2Connection(asyncio.Protocol):
     # --- requests ---------------------------------------------------------------------------------------------------
     def _headers(self, flags: int, number: int, payload: bytes) -> None:
         if not number & 1:
-            raise ConnectionFault(Code.PROTOCOL, "clients open streams with odd numbers")
+            raise ConnectionFault(Code.PROTOCOL, "client streams must have odd numbers")
         if flags & frames.PADDED:
             payload = frames.unpadded(payload)
         if flags & frames.PRIORITISED:
@@ -337,17 +335,17 @@ class Http2Connection(asyncio.Protocol):
 
     def _continuation(self, flags: int, number: int, payload: bytes) -> None:
         if self._block is None or self._block[1] != number:
-            raise ConnectionFault(Code.PROTOCOL, "nothing is to be continued")
+            raise ConnectionFault(Code.PROTOCOL, "an unexpected CONTINUATION frame")
         first_flags, _, fragments = self._block
         fragments.append(payload)
         if len(fragments) > CONTINUATIONS_MAX or sum(map(len, fragments)) > self._limits.header_bytes_max:
-            raise ConnectionFault(Code.CALM, "a header block without end")
+            raise ConnectionFault(Code.CALM, "a header block is too long")
         if flags & frames.END_HEADERS:
             self._block = None
             self._open(first_flags, number, b"".join(fragments))
 
     def _open(self, flags: int, number: int, block: bytes) -> None:
-        """A whole header block: a new request, or the trailers of one."""
+        """Handle a complete header block: a new request or a request's trailers."""
         try:
             headers = self._reader.read(block)
         except HeadersTooLargeError as error:
@@ -373,13 +371,13 @@ class Http2Connection(asyncio.Protocol):
         if exchange is None or exchange.task is not None:
             if number in self._forgotten:
                 return
-            raise ConnectionFault(Code.STREAM_CLOSED, "headers on a stream that has ended")
+            raise ConnectionFault(Code.STREAM_CLOSED, "a HEADERS frame on a closed stream")
         if not flags & frames.END_STREAM or any(name.startswith(b":") for name, _ in headers):
             raise StreamFault(number, Code.PROTOCOL)
         self._complete(exchange)
 
     def _give_back(self, number: int, size: int) -> None:
-        """Bytes that were received, so that the peer may send as many more."""
+        """Account for received bytes, and return them to the peer's flow control window in batches."""
         self._received += size
         if self._received >= CONNECTION_WINDOW_BYTES // 2:
             self._sender.write(frames.window(0, self._received))
@@ -411,14 +409,14 @@ class Http2Connection(asyncio.Protocol):
             exchange.received = 0
 
     def _complete(self, exchange: Exchange) -> None:
-        """The whole request is here."""
+        """Dispatch a fully received request."""
         if exchange.expected_bytes not in (-1, exchange.body_bytes):
             raise StreamFault(exchange.number, Code.PROTOCOL)
         if self._has_room(exchange):
             self._calls.begin(exchange)
 
     def _has_room(self, exchange: Exchange) -> bool:
-        """Refuses a body that is, or says it will be, too large, and any while there is no memory left."""
+        """Reject the request if its actual or declared body is too large or the buffers are full; else return True."""
         size, size_max = exchange.announced_bytes(), self._limits.request_bytes_max
         if size > size_max:
             refusal = (grpc.Status.RESOURCE_EXHAUSTED, 413, self._limits.too_large(size))

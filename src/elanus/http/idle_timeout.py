@@ -1,4 +1,4 @@
-"""How long a peer may keep a server waiting: for the rest of a request, or to read an answer."""
+"""The stall timeout: how long a peer may keep the server waiting for a request's rest, or for a response to be read."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from elanus.http.limits import HttpLimits
 
 
 class Patience:
-    """Looks at a connection now and then while it is used, and cuts it off when it was found waiting twice and next to
-    nothing has moved between. So nobody is cut off earlier than `silence_s_max`, nor much later than twice that."""
+    """Periodically checks an active connection, and aborts it if two checks find it waiting with almost no progress.
+
+    So a connection is never aborted before `silence_s_max`, nor much later than twice that.
+    """
 
     def __init__(
         self,
@@ -20,7 +22,7 @@ class Patience:
         moved: Callable[[], tuple[int, int]],
         cut: Callable[[], None],
     ) -> None:
-        """`waits`: whether it is the peer's turn. `moved`: bytes moved and requests completed so far."""
+        """`waits` tells whether the server is waiting for the peer; `moved` returns total bytes and requests."""
         self._loop = loop
         self._limits = limits
         self._waits = waits
@@ -28,15 +30,15 @@ class Patience:
         self._cut = cut
         self._timer: asyncio.TimerHandle | None = None
         self._before: tuple[int, int] | None = None
-        """What had moved when the peer was last found to keep us waiting."""
+        """The progress at the last check that found the server waiting."""
 
     def look_later(self) -> None:
-        """The connection is used."""
+        """Schedule a check, because the connection is active."""
         if self._timer is None:
             self._timer = self._loop.call_later(self._limits.silence_s_max, self._look)
 
     def end(self) -> None:
-        """The connection is gone."""
+        """Cancel the check, because the connection is closed."""
         if self._timer is not None:
             self._timer.cancel()
 

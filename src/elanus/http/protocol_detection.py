@@ -1,4 +1,4 @@
-"""A new connection, until its first bytes say which protocol it speaks."""
+"""Detects the HTTP version of a new connection from its first bytes."""
 
 from __future__ import annotations
 
@@ -15,20 +15,19 @@ from elanus.http.server_state import Host
 
 
 class Greeting(asyncio.Protocol):
-    """Hands the connection over to `Http2Connection` or `Http1Connection`."""
+    """The initial protocol of a connection, which hands it over to `Http2Connection` or `Http1Connection`."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._data = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Somebody has connected."""
         self._transport = cast("asyncio.Transport", transport)
         self._timer = self._host.loop.call_later(GREETING_S_MAX, self._transport.abort)
         self._host.began(self)
 
     def data_received(self, data: bytes) -> None:
-        """Enough bytes tell."""
+        """Switch protocols once the bytes either match or rule out the HTTP/2 preface."""
         self._data += data
         is_http2 = self._data.startswith(PREFACE)
         if not is_http2 and PREFACE.startswith(self._data):
@@ -44,16 +43,15 @@ class Greeting(asyncio.Protocol):
             connection.data_received(rest)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """It left without a word."""
         self._timer.cancel()
         self._host.ended(self)
 
     def retire(self) -> None:
-        """Nothing was asked yet."""
+        """Close at once, since there is no request yet."""
         self._transport.close()
 
     def cut(self) -> None:
-        """End at once."""
+        """Abort the connection."""
         self._transport.abort()
 
 

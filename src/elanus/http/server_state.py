@@ -1,4 +1,4 @@
-"""What all connections of a server share."""
+"""The state shared by all connections of a server."""
 
 from __future__ import annotations
 
@@ -16,51 +16,51 @@ from elanus.http.limits import HttpLimits
 
 NO_CONTENT: Final = 204
 CONNECTIONS_SHARE: Final = 0.75
-"""Of the descriptors that the process may have."""
+"""The fraction of the open file limit that connections may use."""
 
 
 class Connection(Protocol):
-    """What a server asks of each connection, whatever it speaks."""
+    """A connection of any protocol, as the server sees it."""
 
     def retire(self) -> None:
-        """End after what is under way."""
+        """Close after the requests in flight."""
         ...
 
     def cut(self) -> None:
-        """End at once."""
+        """Abort the connection."""
         ...
 
 
 class Host:
-    """Made on the event loop."""
+    """The shared state of a server. Create it on the event loop."""
 
     def __init__(self, site: Site, limits: HttpLimits, report: Callable[[BaseException], None]) -> None:
-        """`report` is told of what no function of the site may raise."""
+        """`report` receives unexpected exceptions from the application's handlers."""
         self.loop = asyncio.get_running_loop()
         self.site = site
         self.limits = limits
         self.report = report
         self.usage = Usage()
         self.connections: dict[Connection, asyncio.TimerHandle | None] = {}
-        """With what asks each to end at some age."""
+        """Open connections, each with the timer that retires it at its maximum age."""
         self.connections_max = limits.connections_max or _room_for_connections()
         self.left: set[asyncio.Task[Any]] = set()
-        """Calls that go on without their client."""
+        """Calls that keep running after their client has gone."""
         self.age_s_max: Callable[[], float] | None = None
         self.now_s: Callable[[], float] | None = None
 
     def began(self, connection: Connection) -> None:
-        """A connection is there, for as long as it may be."""
+        """Register a connection and schedule its retirement."""
         timer = None if self.age_s_max is None else self.loop.call_later(self.age_s_max(), connection.retire)
         self.connections[connection] = timer
 
     def ended(self, connection: Connection) -> None:
-        """It is gone, and nothing keeps it."""
+        """Unregister a connection, dropping all references to it."""
         if timer := self.connections.pop(connection, None):
             timer.cancel()
 
     def completed(self, response: HttpResponse) -> Headers:
-        """The answer's headers, with those that every answer has."""
+        """Return the response's headers plus `content-length` and `date`."""
         date = () if self.now_s is None else ((b"date", formatdate(self.now_s(), usegmt=True).encode()),)
         length = () if response.status == NO_CONTENT else ((b"content-length", b"%d" % len(response.body)),)
         return (*response.headers, *length, *date)

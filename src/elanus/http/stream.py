@@ -1,4 +1,4 @@
-"""One request of an HTTP/2 connection and its answer."""
+"""One HTTP/2 stream: a request and its response."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ _LENGTH_DIGITS_MAX: Final = 18
 _PLAIN_NAMES_MAX: Final = 1024
 _PLAIN_NAME_BYTES_MAX: Final = 64
 _plain_names: set[bytes] = set()
-"""Names that were met, are right, and say nothing to the server."""
+"""A cache of header names that are valid and that the server does not interpret."""
 
 
 class Exchange(Outgoing):
-    """To a gRPC method it is the `GrpcCall`."""
+    """The state of one request and its response. gRPC methods see it as their `GrpcCall`."""
 
     __slots__ = (
         "body",
@@ -46,23 +46,23 @@ class Exchange(Outgoing):
         """`:method`, `:path`, `:scheme` and `:authority`."""
         self.is_grpc = False
         self.timeout = b""
-        """As gRPC writes it; empty: none."""
+        """The raw `grpc-timeout` value; empty if there is none."""
         self.method: Method | None = None
         self.body: list[bytes] = []
         self.body_bytes = 0
-        """What of the memory of all connections it holds."""
+        """The size of `body`, as charged to the server's buffer usage."""
         self.expected_bytes = -1
-        """By `content-length`."""
+        """The `content-length`, or -1 if there is none."""
         self.received = 0
-        """Bytes that were not given back to the stream's window yet."""
+        """Received bytes not yet returned to the stream's window."""
         self.has_begun = False
-        """Whether headers were sent and messages may follow."""
+        """Whether the response headers were sent, so that messages may follow."""
         self.task: asyncio.Task[None] | None = None
-        """None until the request is complete."""
+        """The handler's task; None until the request is complete."""
         self.timer: asyncio.TimerHandle | None = None
 
     def accept(self, headers: Headers) -> bool:
-        """Take the headers of a request; False where they break the rules."""
+        """Validate and store the request headers; return False if they violate the protocol."""
         pseudo = self.pseudo
         for count, (name, value) in enumerate(headers):
             if name[:1] != b":":
@@ -97,7 +97,7 @@ class Exchange(Outgoing):
         return True
 
     def announced_bytes(self) -> int:
-        """The size of the request's body as far as it has come or was told; of a gRPC request, that of its message."""
+        """Return the body size received or declared so far. For gRPC, return the size of the message."""
         size = max(self.body_bytes, self.expected_bytes)
         if not self.is_grpc:
             return size

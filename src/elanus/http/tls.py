@@ -1,7 +1,7 @@
-"""TLS between a connection's transport and its protocol.
+"""A TLS layer between a connection's transport and its protocol.
 
-Not the event loop's own: that drops the alert which tells a client what is wrong with its certificate, keeps a buffer
-of 256 KiB for every connection, idle or not, and hangs up without a word on who speaks plain text.
+The event loop's own TLS support is not used because it drops the alert that tells a client why its certificate was
+rejected, keeps a 256 KiB buffer for every connection even when idle, and silently disconnects plaintext clients.
 """
 
 from __future__ import annotations
@@ -15,25 +15,28 @@ from elanus.http.limits import GREETING_S_MAX
 from elanus.http.server_state import Host
 
 FAREWELL_S_MAX: Final = 2.0
-"""A client that was refused has this long to read why."""
+"""How long a rejected client has to read the reason."""
 _PROTOCOLS: Final = ("h2", "http/1.1")
 _HANDSHAKE: Final = 0x16
-"""The first byte of whoever begins TLS, and of nobody who speaks HTTP."""
+"""The first byte of a TLS handshake, which no HTTP request starts with."""
 _RECORD_BYTES_MAX: Final = 16 * 1024
 _PLAIN_TEXT: Final = (
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n"
     b"this port takes TLS alone: use https://\n"
 )
-"""To clients of HTTP/2, too: gRPC's give up at once, where a proper end would make them try again and again."""
+"""Also sent to HTTP/2 clients: it makes gRPC clients fail at once, whereas a clean close makes them keep retrying."""
 
 
 def serving_context(certificate: str, key: str, authority: str = "") -> ssl.SSLContext:
-    """For a server with this certificate; the names are those of PEM files. With an authority, clients have to show a
-    certificate that it has signed. OSError, of which `ssl.SSLError` is one, where the files cannot be used."""
+    """Create a server TLS context from PEM file paths.
+
+    With `authority`, a CA file, clients must present a certificate that it signed. Raises OSError, which includes
+    `ssl.SSLError`, if the files cannot be used.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.set_alpn_protocols(list(_PROTOCOLS))
-    context.load_cert_chain(certificate, key, password=lambda: "")  # nobody is there to be asked for one
+    context.load_cert_chain(certificate, key, password=lambda: "")  # never prompt for a passphrase
     if authority:
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(authority)
@@ -41,8 +44,10 @@ def serving_context(certificate: str, key: str, authority: str = "") -> ssl.SSLC
 
 
 class TlsTransport(asyncio.Transport, asyncio.Protocol):
-    """The protocol of the connection's own transport, and the transport of the protocol `above`, which hears of the
-    connection when the handshake is done."""
+    """The protocol of the raw transport and the transport of the protocol `above`.
+
+    `above` is told of the connection once the handshake is complete.
+    """
 
     def __init__(self, host: Host, context: ssl.SSLContext, above: asyncio.Protocol) -> None:
         super().__init__()
@@ -55,17 +60,16 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._is_open = False
         """Whether the handshake is done."""
         self._outlasts: bool | None = None
-        """Whether the protocol has an answer to send to a client that has ended its half; None until it has."""
+        """Whether to stay open for a response after the client half-closes; None until it does."""
 
     # --- the protocol below -----------------------------------------------------------------------------------------
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Somebody has connected."""
         self._below = cast("asyncio.Transport", transport)
         self._timer = self._host.loop.call_later(GREETING_S_MAX, self._below.abort)
         self._host.began(self)
 
     def data_received(self, data: bytes) -> None:
-        """The next bytes, encrypted."""
+        """Advance the handshake or decrypt the data. Plaintext clients are rejected."""
         if self._is_refused:
             return
         if not self._has_spoken and data[0] != _HANDSHAKE:
@@ -77,13 +81,12 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._read()
 
     def eof_received(self) -> bool:
-        """The client sends no more."""
+        """Pass the client's half-close on to the protocol above, once."""
         if self._outlasts is None:
             self._outlasts = self._is_open and bool(self._above.eof_received())
         return self._outlasts
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The client has gone."""
         self._timer.cancel()
         if self._is_open:
             self._above.connection_lost(error)
@@ -91,17 +94,15 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._host.ended(self)
 
     def pause_writing(self) -> None:
-        """The client reads slowly."""
         if self._is_open:
             self._above.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client has caught up."""
         if self._is_open:
             self._above.resume_writing()
 
     def _shake_hands(self) -> bool:
-        """Whether that is done."""
+        """Advance the handshake; return whether it is complete."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -118,8 +119,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         return True
 
     def _refuse(self, reason: bytes) -> None:
-        """End after these bytes. What the client still sends is read and passed over: to hang up on it could cost the
-        client the reason."""
+        """Send `reason` and close. Input is still read and discarded, since a reset could make the client lose it."""
         self._is_refused = True
         self._below.write(reason)
         self._below.write_eof()
@@ -158,48 +158,43 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._flush()
 
     def close(self) -> None:
-        """End when what was written has left."""
+        """Close after the written data has been sent."""
         if not self._below.is_closing():
             with suppress(ssl.SSLError):
-                self._tls.unwrap()  # says that no more will come; the client's own farewell is not waited for
+                self._tls.unwrap()  # sends close_notify without waiting for the client's
             self._flush()
             self._below.close()
 
     def abort(self) -> None:
-        """End at once."""
         self._below.abort()
 
     def is_closing(self) -> bool:
-        """Whether it ends."""
         return self._below.is_closing()
 
     def pause_reading(self) -> None:
-        """Nothing comes until `resume_reading`."""
         self._below.pause_reading()
 
     def resume_reading(self) -> None:
-        """Go on."""
         self._below.resume_reading()
 
     def get_write_buffer_size(self) -> int:
-        """Bytes that the client has not taken yet, encrypted."""
+        """Return the number of encrypted bytes not yet sent."""
         return self._below.get_write_buffer_size()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Who hears of the connection from now on."""
         self._above = cast("asyncio.Protocol", protocol)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As any transport's of a socket; `peercert` and `ssl_object` are those of TLS."""
+        """Return the socket transport's information, plus the TLS `peercert` and `ssl_object`."""
         if name == "peercert":
             return self._tls.getpeercert()
         return self._tls if name == "ssl_object" else self._below.get_extra_info(name, default)
 
     # --- the server -------------------------------------------------------------------------------------------------
     def retire(self) -> None:
-        """Nothing was asked yet."""
+        """Close at once, since there is no request yet."""
         self._below.close()
 
     def cut(self) -> None:
-        """End at once."""
+        """Abort the connection."""
         self._below.abort()

@@ -1,4 +1,4 @@
-"""Refusals for want of quota, with the texts by which clients of Milvus know them."""
+"""Quota errors, with the messages that Milvus clients recognize."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _REJECTED: Final = "request is rejected by grpc RateLimiter middleware, please r
 
 
 class DiskQuotaError(ElanusError):
-    """9: a collection holds all that it may. Nothing was done: delete something, or raise its quota."""
+    """A disk quota is reached. Nothing was done: delete data or raise the quota."""
 
     code = 9
 
@@ -19,7 +19,7 @@ class DiskQuotaError(ElanusError):
 
 
 class RateLimitError(ElanusError):
-    """8: more calls than a limit allows. Nothing was done; SDKs send the call again by themselves."""
+    """A rate limit is exceeded. Nothing was done; SDKs retry automatically."""
 
     code = 8
     action = Action.RETRY

@@ -13,20 +13,20 @@ from typing import Final
 import msgspec
 
 BURST_S: Final = 1.0
-"""So many seconds' worth may be taken at once."""
+"""The burst size, in seconds of the rate."""
 BUCKET_COUNT_MAX: Final = 65536
-"""Limits that are remembered; the one that was used least recently is forgotten first, and begins anew."""
+"""The number of buckets tracked. The least recently used is evicted, and starts full when next used."""
 
 
 class RateLimit(msgspec.Struct, frozen=True):
-    """`key` names what shares the limit; `rate` is in units a second."""
+    """A limit of `rate` units per second, shared by all requests with the same `key`."""
 
     key: str
     rate: float
 
 
 class Bucket(msgspec.Struct, frozen=True):
-    """At `at_s`, so many units had been taken ahead of their time."""
+    """A bucket's state: `ahead` units had been taken ahead of the rate at time `at_s`."""
 
     ahead: float
     at_s: float
@@ -36,14 +36,16 @@ class Bucket(msgspec.Struct, frozen=True):
 
 
 class Limiter:
-    """The buckets, and the one decision about them. Time is given to it."""
+    """A set of token buckets. The caller supplies the time."""
 
     def __init__(self) -> None:
         self._buckets: dict[str, Bucket] = {}
 
     def take(self, limits: Sequence[RateLimit], amount: float, now_s: float, part: float = 1.0) -> RateLimit | None:
-        """Take `amount` under every limit, of which this limiter gives out `part`; or, where one has nothing left,
-        under none, and say which."""
+        """Take `amount` from all limits, or from none and return the first that is exhausted.
+
+        `part` is this limiter's share of each rate.
+        """
         taken: list[tuple[str, float]] = []
         for limit in limits:
             rate = limit.rate * part

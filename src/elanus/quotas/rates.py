@@ -1,6 +1,7 @@
-"""Limits as settings and properties of collections say them.
+"""Rate limits as configured by settings and collection properties.
 
-Milvus's units: MB (2^20 bytes) a second of rows written, vectors a second searched for, calls a second of all else.
+The units are Milvus's: MB (2^20 bytes) per second for writes, vectors per second for searches, and calls per second for
+everything else.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import msgspec
 
 
 class Quota(StrEnum):
-    """Classes of calls that rate limits are set for."""
+    """The request classes that can be rate limited."""
 
     NONE = "none"
     COLLECTION = "ddl"
@@ -32,7 +33,7 @@ class Quota(StrEnum):
 
 
 class QuotaLevel(StrEnum):
-    """What shares a limit: all there is, or each database, collection or partition by itself."""
+    """The scope of a limit: the whole cluster, or each database, collection or partition."""
 
     CLUSTER = "cluster"
     DATABASE = "database"
@@ -41,12 +42,15 @@ class QuotaLevel(StrEnum):
 
 
 LevelRates: TypeAlias = Mapping[QuotaLevel, float]
-"""Units a second at each level that has a limit."""
+"""The rate in units per second at each level that has a limit."""
 
 
 class QuotaLimits(msgspec.Struct, frozen=True):
-    """What holds for everybody. `denied`: as the properties of databases name it, `writing`, `reading` or `ddl`.
-    `storage`: MB that may lie on disk at each level."""
+    """The server-wide limits.
+
+    `denied` lists the disabled operations by their names in database properties: `writing`, `reading` or `ddl`.
+    `storage` is the disk quota in MB at each level.
+    """
 
     rates: Mapping[Quota, LevelRates] = {}
     denied: tuple[str, ...] = ()
@@ -63,7 +67,7 @@ _LEVELS: Final[Mapping[str, tuple[QuotaLevel, ...]]] = {
     Quota.COMPACTION: (QuotaLevel.CLUSTER, QuotaLevel.DATABASE),
     Quota.FLUSH: (QuotaLevel.CLUSTER, QuotaLevel.DATABASE, QuotaLevel.COLLECTION),
 }
-"""Those that a class of definitions or upkeep can be limited at; rows and reads can be at all."""
+"""The levels at which DDL and maintenance classes can be limited. Writes and reads can be limited at every level."""
 
 _PROPERTIES: Final[Mapping[Quota, str]] = {
     Quota.INSERT: "collection.insertRate.max.mb",
@@ -73,33 +77,33 @@ _PROPERTIES: Final[Mapping[Quota, str]] = {
     Quota.SEARCH: "collection.searchRate.max.vps",
     Quota.QUERY: "collection.queryRate.max.qps",
 }
-"""Milvus's properties that limit one collection."""
+"""Milvus's per-collection rate limit properties."""
 LIMITING: Final = frozenset(_PROPERTIES.values())
-"""All properties of a collection that limit calls."""
+"""All collection properties that set a rate limit."""
 
 
 def rates_of_text(quota: str, text: str) -> LevelRates:
-    """What a setting says: `100` for the cluster, or `cluster=100 collection=10`. ValueError says what is wrong."""
+    """Parse a setting such as `100` (for the cluster) or `cluster=100 collection=10`. Raises ValueError if invalid."""
     rates: dict[QuotaLevel, float] = {}
     for part in text.replace(",", " ").split():
         level_name, separator, number = part.rpartition("=")
         levels = _LEVELS.get(quota, tuple(QuotaLevel))
         if (level_name if separator else QuotaLevel.CLUSTER) not in levels:
-            raise ValueError(f"{quota} {part!r} names no level; there are {', '.join(levels)}")
+            raise ValueError(f"{quota} {part!r} names no level; use one of {', '.join(levels)}")
         rate = _number(number)
         if rate is None or rate <= 0:
-            raise ValueError(f"{quota} {part!r} has no number above 0; where there is to be no limit, say nothing")
+            raise ValueError(f"{quota} {part!r} needs a number above 0; omit it for no limit")
         rates[QuotaLevel(level_name or QuotaLevel.CLUSTER)] = rate
     return rates
 
 
 def rate_of_property(quota: Quota, properties: Mapping[str, str]) -> float | None:
-    """The rate that a collection has of its own, 0 where nothing is allowed."""
+    """Return the collection's own rate for this class, or None. 0 allows nothing."""
     return limit_of(properties, _PROPERTIES.get(quota, ""))
 
 
 def limit_of(properties: Mapping[str, str], key: str) -> float | None:
-    """The number that a property says. As in Milvus, what is below 0 or no number limits nothing."""
+    """Return a property's numeric limit, or None. As in Milvus, a negative or non-numeric value means no limit."""
     text = properties.get(key)
     limit = None if text is None else _number(text)
     return None if limit is None or limit < 0 else limit

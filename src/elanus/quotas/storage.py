@@ -1,6 +1,6 @@
-"""How much may lie on disk: of everybody, of a database, of a collection, and of each of its partitions.
+"""Disk quotas for the cluster, each database, each collection and each partition.
 
-Quotas are in MB (2^20 bytes), as Milvus's settings and properties have them. A property goes before the settings.
+Quotas are in MB (2^20 bytes), as in Milvus's settings and properties. A property overrides the setting.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _COLLECTION_PROPERTIES: Final[Mapping[QuotaLevel, str]] = {
 
 
 class StoredSize(msgspec.Struct, frozen=True):
-    """What of a collection counts against quotas: bytes, by partition."""
+    """A collection's stored bytes per partition, as counted against quotas."""
 
     database: str
     collection: str
@@ -33,12 +33,12 @@ class StoredSize(msgspec.Struct, frozen=True):
 
 
 def quotas_of(settings: StorageQuotas, database: Mapping[str, str], collection: Mapping[str, str]) -> StorageQuotas:
-    """Those that a collection falls under, by the properties of its database and its own."""
+    """Return the quotas that apply to a collection, given the settings and its database's and own properties."""
     said = {QuotaLevel.DATABASE: limit_of(database, _DATABASE_PROPERTY)}
     said.update((level, limit_of(collection, key)) for level, key in _COLLECTION_PROPERTIES.items())
     return {**settings, **{level: quota for level, quota in said.items() if quota is not None}}
 
 
 def is_full(stored_bytes: Mapping[QuotaLevel, int], quotas: StorageQuotas) -> bool:
-    """Whether a quota is reached at one of the levels given."""
+    """Return whether the quota is reached at any of the given levels."""
     return any(size_bytes >= quotas[level] * MIB for level, size_bytes in stored_bytes.items() if level in quotas)

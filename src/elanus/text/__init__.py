@@ -1,1 +1,1 @@
-"""From texts to terms: analyzers, which full text search and text functions share."""
+"""Text analysis: the analyzers that turn text into terms for full-text search and text functions."""

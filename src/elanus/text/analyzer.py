@@ -1,4 +1,4 @@
-"""Analyzers: a tokenizer and its filters, made of Milvus's `analyzer_params`."""
+"""Builds analyzers, each a tokenizer plus token filters, from Milvus's `analyzer_params`."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ from elanus.text.tokenizers import STANDARD, WHITESPACE, Tokenizer, char_group
 from elanus.text.tokens import Tokens
 
 WORDS_KEPT_MAX: Final = 1 << 14
-"""Words of short texts of which an analyzer remembers the terms."""
+"""The size of each analyzer's cache of filtered words from short texts."""
 ANALYZERS_MAX: Final = 128
-"""Analyzers that are kept for parameters that come again."""
+"""The size of the cache of analyzers by parameters."""
 
 
 class Analyzer:
-    """Makes terms of texts. Immutable; any number of threads may use it."""
+    """Turns texts into terms. Immutable and thread-safe."""
 
     def __init__(self, tokenizer: Tokenizer, filters: Sequence[TokenFilter], parameters: str) -> None:
-        """`parameters`: what tells this analyzer from others of the same parts."""
+        """`parameters` distinguishes this analyzer from others built from the same components."""
         self._tokenizer = tokenizer
         self._filter = chained(filters) if filters else None
         self._parameters = parameters
@@ -51,14 +51,18 @@ class Analyzer:
         self._known: dict[str, list[str]] = {}
 
     def tokens(self, texts: Sequence[str] | pa.Array) -> Tokens:
-        """The tokens of these texts; NULLs of an Arrow array are empty texts. TextError names the row of a text that is
-        no Unicode."""
+        """Tokenize and filter texts; Arrow NULLs count as empty.
+
+        Raises TextError, naming the row, on invalid Unicode.
+        """
         found = self._tokenizer.tokenize(as_texts(texts))
         return found if self._filter is None else found.rewritten(self._filter.apply(found.terms))
 
     def terms(self, text: str) -> list[str]:
-        """The terms of one text, in their order. Of a short one, such as a query, they are found much sooner than by
-        `tokens`: what filters make of a word is remembered."""
+        """Return the terms of one text in order.
+
+        For a short text such as a query this is much faster than `tokens`, because filter results are cached per word.
+        """
         short_words = self._tokenizer.short_words
         if short_words is None or len(text) > SHORT_BYTES or not text.isascii():
             tokens = self.tokens([text])
@@ -74,7 +78,7 @@ class Analyzer:
         return [term for word in found for term in made[word]]
 
     def _filtered(self, filter_: TokenFilter, words: Sequence[str]) -> dict[str, list[str]]:
-        """What becomes of each of these words, which are distinct."""
+        """Filter these distinct words, cache the results, and return the terms of each."""
         changed = filter_.apply(pa.array(words, pa.large_string()))
         made: dict[str, list[str]] = {word: [] for word in words}
         for term, source in zip(changed.terms.to_pylist(), changed.sources.tolist(), strict=True):
@@ -86,15 +90,17 @@ class Analyzer:
 
     @cached_property
     def version(self) -> str:
-        """Another one whenever a text may get other terms: by other parameters, or other releases of libraries."""
+        """A hash of the parameters and library versions. It changes whenever a text could produce different terms."""
         packages = (*self._tokenizer.packages, *(() if self._filter is None else self._filter.packages))
         named = sorted({one if "==" in one else f"{one}=={version(one)}" for one in packages})
         return hashlib.blake2b("\0".join([self._parameters, *named]).encode(), digest_size=16).hexdigest()
 
 
 def make_analyzer(parameters: Parameters | str | None = None) -> Analyzer:
-    """The analyzer that a field's `analyzer_params` describe, as a mapping or as JSON; of None, "" and {} the standard
-    one. Equal parameters give the same object. AnalyzerError if they describe none."""
+    """Return the analyzer for `analyzer_params`, given as a mapping or JSON. None, "" and {} mean `standard`.
+
+    Equal parameters return the same object. Raises AnalyzerError if they are invalid.
+    """
     return _kept(msgspec.json.encode(decoded(parameters), order="deterministic").decode())
 
 
@@ -118,7 +124,7 @@ _WHOLE: Final[Mapping[str, Callable[[], tuple[Tokenizer, list[TokenFilter]]]]] =
 
 
 def _whole(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
-    """One of the analyzers that have a name; words to be removed may be added to it."""
+    """Build a named analyzer, with optional extra stop words."""
     kind = described.get("type", "standard")
     if not isinstance(kind, str):
         raise AnalyzerError("analyzer type should be string")
@@ -133,7 +139,7 @@ def _whole(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
 
 
 def _custom(described: Parameters) -> tuple[Tokenizer, list[TokenFilter]]:
-    """A tokenizer, and filters in their order."""
+    """Build a custom analyzer from a tokenizer and an ordered list of filters."""
     if "tokenizer" not in described:
         raise AnalyzerError("tokenizer name or type must be set")
     unknown = next((key for key in described if key not in ("tokenizer", "filter")), None)
@@ -160,7 +166,7 @@ _DESCRIBED_ONLY: Final = frozenset(("lindera", "char_group", "language_identifie
 
 
 def _tokenizer(description: object) -> Tokenizer:
-    """By its name, or by an object with `type`."""
+    """Build a tokenizer from its name, or from an object with `type`."""
     if not isinstance(description, str | dict):
         raise AnalyzerError("tokenizer name should be string or dict")
     parameters: dict[str, Any] = {} if isinstance(description, str) else description
@@ -180,7 +186,7 @@ def _tokenizer(description: object) -> Tokenizer:
 
 
 def as_texts(texts: Sequence[str] | pa.Array) -> pa.Array:
-    """Texts as large_string without NULLs. TextError names the row of one that is no Unicode."""
+    """Convert texts to large_string without NULLs. Raises TextError, naming the row, on invalid Unicode."""
     if isinstance(texts, pa.Array):
         texts = texts if pa.types.is_large_string(texts.type) else texts.cast(pa.large_string())
         return texts.fill_null("") if texts.null_count else texts

@@ -1,7 +1,7 @@
-"""Sets of characters as tables with one truth value for each code point.
+"""Character classes as boolean tables indexed by code point.
 
-What letters and digits are stands here, so that stored terms stay true whichever Python reads them: its own tables
-change with every release, and know nothing of marks that belong to a letter.
+The alphanumeric class is defined here so that stored terms stay valid under any Python version. Python's own tables
+change with every release, and do not count combining marks as part of a letter.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from elanus.model.columns import Mask
 
 CODE_POINTS: Final = 0x110000
 UNICODE_VERSION: Final = "17"
-"""Of `alphanumeric`."""
+"""The Unicode version of the `alphanumeric` table."""
 WHITE_SPACE: Final = (
     "\t\n\x0b\x0c\r \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
     "\u2028\u2029\u202f\u205f\u3000"
@@ -27,7 +27,7 @@ WHITE_SPACE: Final = (
 
 @cache
 def alphanumeric() -> Mask:
-    """Characters that are Alphabetic or of a category N: letters with their vowel signs, and digits of any script."""
+    """Return the Alphabetic and category N characters: letters with their vowel signs, and digits of any script."""
     table = np.zeros(CODE_POINTS, np.bool_)
     for span in _ALPHANUMERIC.split():
         first, _, last = span.partition("-")
@@ -37,19 +37,19 @@ def alphanumeric() -> Mask:
 
 @cache
 def letters() -> Mask:
-    """Characters that are Alphabetic: the alphanumeric ones without digits and other numbers."""
+    """Return the Alphabetic characters: the alphanumeric ones without digits and other numbers."""
     return alphanumeric() & ~of_categories("N") | of_categories("Nl")
 
 
 @cache
 def of_categories(start: str) -> Mask:
-    """Characters whose general category begins so, as this Python knows it."""
+    """Return the characters whose general category starts with `start`, in this Python's Unicode tables."""
     categories = (unicodedata.category(chr(code)) for code in range(CODE_POINTS))
     return np.fromiter((category.startswith(start) for category in categories), np.bool_, CODE_POINTS)
 
 
 def of_characters(characters: Iterable[str]) -> Mask:
-    """These characters."""
+    """Return the table of exactly these characters."""
     table = np.zeros(CODE_POINTS, np.bool_)
     table[[ord(character) for character in characters]] = True
     return table

@@ -1,7 +1,7 @@
-"""Tokenizers that find words by a dictionary, for scripts that do not write spaces between them.
+"""Dictionary-based tokenizers for scripts that do not put spaces between words.
 
-Each text is given to a library. Positions are those of characters, as in Milvus, except with lindera, which numbers
-words. A library that is not part of every installation is named when it is missing.
+Each text is passed to a third-party library. As in Milvus, positions are character offsets, except with lindera, which
+numbers words. If an optional library is missing, the error names it.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from elanus.text.tokenizers import Tokenizer
 from elanus.text.tokens import Rewritten, Tokens, joined, numbered
 
 _PARAGRAPH: Final = "\u2029"
-"""Between texts that are broken into words together: no word reaches over it."""
+"""Separates texts that are segmented together; no word spans it."""
 _JIEBA_OWN: Final = frozenset(("_default_", "_extend_default_"))
-"""Both stand for the dictionary that the library has."""
+"""Both names mean the library's built-in dictionary."""
 JIEBA_DICTIONARIES_MAX: Final = 8
-"""That are kept; each takes some 50 MB."""
+"""The number of cached dictionaries; each takes about 50 MB."""
 _LINDERA_PACKAGES: Final = {
     "ipadic": "lindera-python-ipadic",
     "unidic": "lindera-python-unidic",
@@ -47,7 +47,7 @@ _LINDERA_FILTERS: Final = (
 
 # --- from a library's words to tokens -------------------------------------------------------------------------------
 def _in_blocks(tokenize: Callable[[pa.Array], Tokens]) -> Callable[[pa.Array], Tokens]:
-    """Some texts after the others: what is made of them on the way takes many times their room."""
+    """Wrap `tokenize` to process texts in blocks, since its intermediate data is many times their size."""
 
     def tokenize_all(texts: pa.Array) -> Tokens:
         blocks = Utf8.of(texts).offsets // BLOCK_BYTES
@@ -58,12 +58,12 @@ def _in_blocks(tokenize: Callable[[pa.Array], Tokens]) -> Callable[[pa.Array], T
 
 
 def _of_characters(texts: pa.Array, counts: Sequence[int], spans: Rows) -> Tokens:
-    """Tokens of `counts` words of each text; `spans` (words, 2) are their characters, from and to."""
+    """Build tokens from per-text word `counts` and the words' character `spans` (words, 2)."""
     return _of_bytes(texts, counts, byte_spans(texts, np.array(counts, np.int64), spans), spans)
 
 
 def _of_bytes(texts: pa.Array, counts: Sequence[int], spans: Rows, positions: Rows) -> Tokens:
-    """The same with bytes; `positions` (words, 2) are those that each word covers, from and to."""
+    """Build tokens from byte `spans` and the range of `positions` (words, 2) that each word covers."""
     text = Utf8.of(texts)
     offsets = np.cumsum([0, *counts])
     first_bytes = repeated(text.offsets[:-1], np.array(counts, np.int64))
@@ -79,7 +79,7 @@ def _pairs(pairs: Sequence[tuple[int, int]]) -> Rows:
 
 # --- Chinese --------------------------------------------------------------------------------------------------------
 def jieba(parameters: Parameters) -> Tokenizer:
-    """Words of Chinese; in the mode `search` also the words within long ones."""
+    """Build the Chinese tokenizer. The `search` mode also emits the words inside long words."""
     mode = parameters.get("mode", "search")
     if not isinstance(mode, str):
         raise AnalyzerError("jieba tokenizer mode must be string")
@@ -102,7 +102,7 @@ def jieba(parameters: Parameters) -> Tokenizer:
 
 @lru_cache(maxsize=JIEBA_DICTIONARIES_MAX)
 def _jieba(own: tuple[str, ...]) -> Any:
-    """The dictionary of these words; `_default_` among them stands for the library's."""
+    """Build a jieba dictionary of these words; `_default_` includes the built-in dictionary."""
     rjieba = library("rjieba", "rjieba", "the tokenizer jieba")
     is_default = not _JIEBA_OWN.isdisjoint(own)
     dictionary = rjieba.Jieba() if is_default else rjieba.Jieba.empty()
@@ -114,7 +114,7 @@ def _jieba(own: tuple[str, ...]) -> Any:
 
 # --- Japanese and Korean --------------------------------------------------------------------------------------------
 def lindera(parameters: Parameters) -> Tokenizer:
-    """Words by a morphological dictionary, without those whose parts of speech are filtered away."""
+    """Build a morphological tokenizer, with optional part-of-speech filters."""
     kind = parameters.get("dict_kind")
     if kind is None:
         raise AnalyzerError("lindera tokenizer dict_kind must be set")
@@ -138,7 +138,7 @@ def lindera(parameters: Parameters) -> Tokenizer:
     except ValueError as error:
         if "dictionary kind" in str(error):
             raise AnalyzerError(
-                f"the lindera dictionary {kind} needs the library {package}, and no other dictionary's beside it"
+                f"the lindera dictionary {kind} needs the library {package}, with no other lindera dictionary installed"
             ) from None
         raise AnalyzerError(f"lindera tokenizer: {error}") from None
 
@@ -153,7 +153,7 @@ def lindera(parameters: Parameters) -> Tokenizer:
 
 # --- any script -----------------------------------------------------------------------------------------------------
 def icu(parameters: Parameters) -> Tokenizer:
-    """Everything between the word boundaries of Unicode, spaces and punctuation too."""
+    """Build a tokenizer that splits at Unicode word boundaries, keeping spaces and punctuation as tokens."""
     breaker = library("icu4py.breakers", "icu4py", "the tokenizer icu").WordBreaker
 
     def tokenize(texts: pa.Array) -> Tokens:
@@ -172,14 +172,14 @@ def icu(parameters: Parameters) -> Tokenizer:
 
 
 def _characters(text: str, spans: Rows) -> Rows:
-    """Places in characters instead of units of UTF-16, in which ICU counts."""
+    """Convert ICU's UTF-16 offsets to character offsets."""
     codes = np.frombuffer(text.encode("utf-32-le"), np.uint32)
     wide = np.flatnonzero(codes > 0xFFFF)
     return spans - np.searchsorted(wide + np.arange(len(wide)), spans)
 
 
 def thai(parameters: Parameters) -> Tokenizer:
-    """The words among what `icu` finds."""
+    """Build a tokenizer that keeps the `icu` tokens that contain a letter or digit."""
     every = icu(parameters)
 
     def tokenize(texts: pa.Array) -> Tokens:

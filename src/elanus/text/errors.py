@@ -1,4 +1,4 @@
-"""What a client can get wrong about analyzers and the texts that they are given."""
+"""Client errors about analyzers and their input."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ from elanus.base.errors import Action, ElanusError
 
 
 class AnalyzerError(ElanusError):
-    """Parameters that make no analyzer, or one that this server lacks a library for. The message names what is wrong in
-    Milvus's words where it has some."""
+    """The analyzer parameters are invalid or need a missing library. Uses Milvus's wording where it has one."""
 
     code = 1100
     action = Action.FIX_REQUEST
 
 
 class TextError(ElanusError):
-    """A text that cannot be analysed. The message names its row."""
+    """A text cannot be analyzed. The message names its row."""
 
     code = 1100
     action = Action.FIX_REQUEST

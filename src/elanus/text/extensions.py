@@ -1,8 +1,8 @@
-"""Analyzers from other packages: the entry points of the group `elanus.analyzers`.
+"""Plug-in analyzers, registered under the entry point group `elanus.analyzers`.
 
-An entry point's name is what stands in `analyzer_params`, as the `type` of a whole analyzer or as a `tokenizer` with
-filters behind it; its value is a class that is built without arguments and answers as `AnalyzerExtension` says. Nothing
-is imported before it is named. Names of ours cannot be replaced so.
+The entry point's name is used in `analyzer_params`, either as the `type` of a whole analyzer or as a `tokenizer`
+followed by filters. Its value is a class that takes no constructor arguments and implements `AnalyzerExtension`. A
+plug-in is imported only when it is named. Built-in names cannot be overridden.
 """
 
 from __future__ import annotations
@@ -26,21 +26,23 @@ GROUP: Final = "elanus.analyzers"
 
 
 class AnalyzerExtension(Protocol):
-    """What an entry point's class answers."""
+    """The interface of an analyzer plug-in."""
 
     name: str
     version: str
-    """Another one whenever a text may get other terms: what was made with the former is then made again."""
+    """Must change whenever a text could produce different terms; data built with the old version is then rebuilt."""
 
     def tokenize(self, texts: Sequence[str], parameters: Mapping[str, Any]) -> Iterable[Sequence[tuple[str, int, int]]]:
-        """Of each text its terms in order, with the characters where each stands in the text, from and to.
-        `parameters` is the JSON object that named this analyzer. Called on any thread."""
+        """Return each text's terms in order, as (term, start, end) with character offsets.
+
+        `parameters` is the JSON object that named this analyzer. May be called on any thread.
+        """
         ...
 
 
 @cache
 def find_analyzer(upper_name: str) -> AnalyzerExtension | None:
-    """The analyzer of that name; None if no package has it. AnalyzerError if its package cannot be imported."""
+    """Return the plug-in with this name, or None. Raises AnalyzerError if it cannot be loaded."""
     try:
         return cast("AnalyzerExtension | None", load_extension(GROUP, upper_name))
     except ExtensionError as error:
@@ -48,7 +50,7 @@ def find_analyzer(upper_name: str) -> AnalyzerExtension | None:
 
 
 def find_tokenizer(name: str, parameters: Parameters) -> Tokenizer | None:
-    """The tokenizer of that name; None if no package has it."""
+    """Return the plug-in with this name as a tokenizer, or None."""
     extension = find_analyzer(name.upper())
     if extension is None:
         return None
@@ -73,11 +75,11 @@ def find_tokenizer(name: str, parameters: Parameters) -> Tokenizer | None:
 
 
 def _check(name: str, texts: Sequence[str], counts: Rows, terms: pa.Array, spans: Rows) -> None:
-    """AnalyzerError unless every text has an answer, and every term a place in its text."""
+    """Raise AnalyzerError unless every text has a result and every term's offsets lie within its text."""
     if len(counts) != len(texts):
-        raise AnalyzerError(f"analyzer {name}: {len(counts)} answers to {len(texts)} texts")
+        raise AnalyzerError(f"analyzer {name}: {len(counts)} results for {len(texts)} texts")
     if terms.null_count:
         raise AnalyzerError(f"analyzer {name}: the text of a term is missing")
     lengths = np.repeat(np.array([len(text) for text in texts], np.int64), counts)
     if ((spans[:, 0] < 0) | (spans[:, 0] > spans[:, 1]) | (spans[:, 1] > lengths)).any():
-        raise AnalyzerError(f"analyzer {name}: a term stands outside of its text")
+        raise AnalyzerError(f"analyzer {name}: a term's offsets lie outside its text")

@@ -1,4 +1,4 @@
-"""Which fields hold texts that are analysed, how, and what Milvus asks of their parameters."""
+"""The analyzer settings of fields, and Milvus's rules for them."""
 
 from __future__ import annotations
 
@@ -15,39 +15,39 @@ def _is_on(field: FieldSchema, name: str) -> bool:
 
 
 def is_analyzed(field: FieldSchema) -> bool:
-    """Whether the field has an analyzer."""
+    """Return whether the field has an analyzer."""
     return _is_on(field, "enable_analyzer")
 
 
 def is_matched(field: FieldSchema) -> bool:
-    """Whether filters may ask for words of the field."""
+    """Return whether text match filters are enabled on the field."""
     return _is_on(field, "enable_match")
 
 
 def field_analyzer(field: FieldSchema) -> Analyzer:
-    """The field's analyzer, the standard one where it names none."""
+    """Return the field's analyzer, by default the standard one."""
     return make_analyzer(field.type_params.get("analyzer_params"))
 
 
 def several_analyzers(field: FieldSchema) -> MultiAnalyzer | None:
-    """The field's analyzers, where another field of the row says which of them its text has."""
+    """Return the field's multi-analyzer, which another field selects from per row, or None."""
     parameters = field.type_params.get("multi_analyzer_params")
     return None if parameters is None else make_multi_analyzer(parameters)
 
 
 def deciding_field(field: FieldSchema) -> str:
-    """The field of the row that says which analyzer its text has; empty where all texts have the same."""
+    """Return the name of the field that selects each row's analyzer, or an empty string."""
     several = several_analyzers(field)
     return "" if several is None else several.by_field
 
 
 def analysis_waits(field: FieldSchema) -> bool:
-    """Whether analysing the field's texts asks another server."""
+    """Return whether analyzing the field's texts calls a remote server."""
     return is_analyzed(field) and (several_analyzers(field) or field_analyzer(field)).waits
 
 
 def check_text_fields(schema: CollectionSchema) -> None:
-    """Refuse analyzers that cannot be made, and fields that need one and have none."""
+    """Reject invalid analyzers, and fields that need an analyzer but have none."""
     for field in schema.fields:
         if not is_analyzed(field) and not is_matched(field):
             continue

@@ -1,7 +1,7 @@
-"""Filters: what becomes of terms on their way from the tokenizer.
+"""Token filters, which transform the terms that a tokenizer produces.
 
-A filter sees each distinct term once, however many tokens have it. Names and parameters are Milvus's: some are given as
-a string, others as an object with `type`; neither works in the other form.
+A filter sees each distinct term once, however many tokens have it. Names and parameters are Milvus's. Some filters are
+specified as a string and others as an object with `type`; the forms are not interchangeable.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Change: TypeAlias = Callable[[pa.Array], Rewritten]
 
 @dataclass(frozen=True, slots=True)
 class TokenFilter:
-    """`apply` takes distinct terms (large_string). `packages`: whose next version may make others of them."""
+    """A token filter. `apply` takes distinct terms (large_string); `packages` are those whose version affects it."""
 
     apply: Change
     packages: tuple[str, ...] = ()
@@ -39,9 +39,9 @@ _STOP_LISTS: Final = (
     "danish dutch english finnish french german hungarian italian norwegian portuguese russian spanish swedish"
 )
 STOP_LISTS: Final = frozenset(_STOP_LISTS.split())
-"""Languages whose stop words are meant by a word such as `_english_`."""
+"""Languages whose stop word list can be named as in `_english_`."""
 MORE_STOP_LISTS: Final[Mapping[str, str]] = {"arabic": "ar", "thai": "th"}
-"""The same, by their codes in the library that has them."""
+"""Additional stop word languages, with their codes in the stopwordsiso library."""
 STEMMED: Final = STOP_LISTS | {"arabic", "greek", "romanian", "tamil", "turkish"}
 _PINYIN_FORMS: Final = {
     "keep_original": True,
@@ -50,17 +50,17 @@ _PINYIN_FORMS: Final = {
     "keep_separate_first_letter": False,
 }
 PATTERN_WITHIN_S: Final = 0.05
-"""Of one term that is compared with a pattern of the filter `regex`."""
+"""The timeout for matching one term against the pattern of a `regex` filter."""
 
 
 # --- the kinds of filters -------------------------------------------------------------------------------------------
 def mapping(change: Callable[[pa.Array], pa.Array]) -> TokenFilter:
-    """Every term becomes another one."""
+    """Build a filter that maps each term to one term."""
     return TokenFilter(lambda terms: Rewritten(change(terms), np.arange(len(terms))))
 
 
 def keeping(passes: Callable[[pa.Array], pa.Array], packages: tuple[str, ...] = ()) -> TokenFilter:
-    """Terms that do not pass are removed."""
+    """Build a filter that removes the terms that fail `passes`."""
 
     def apply(terms: pa.Array) -> Rewritten:
         places = np.flatnonzero(passes(terms).to_numpy(zero_copy_only=False))
@@ -70,7 +70,7 @@ def keeping(passes: Callable[[pa.Array], pa.Array], packages: tuple[str, ...] = 
 
 
 def expanding(parts: Callable[[str], Sequence[str]], packages: tuple[str, ...] = ()) -> TokenFilter:
-    """Every term becomes any number of terms."""
+    """Build a filter that maps each term to any number of terms."""
 
     def apply(terms: pa.Array) -> Rewritten:
         found = [parts(term) for term in terms.to_pylist()]
@@ -83,7 +83,7 @@ def expanding(parts: Callable[[str], Sequence[str]], packages: tuple[str, ...] =
 
 
 def chained(filters: Sequence[TokenFilter]) -> TokenFilter:
-    """One filter after the other."""
+    """Build a filter that applies `filters` in order."""
 
     def apply(terms: pa.Array) -> Rewritten:
         found = Rewritten(terms, np.arange(len(terms)))
@@ -97,8 +97,7 @@ def chained(filters: Sequence[TokenFilter]) -> TokenFilter:
 
 
 def by_tantivy(make: Callable[[Any], Any]) -> TokenFilter:
-    """A filter of tantivy, which `make` makes with its class `Filter`. The library is loaded when the first terms
-    come."""
+    """Wrap the tantivy filter that `make` creates from tantivy's `Filter` class. tantivy is imported on first use."""
 
     @cache
     def analyze() -> Callable[[str], list[str]]:
@@ -112,12 +111,12 @@ def by_tantivy(make: Callable[[Any], Any]) -> TokenFilter:
 
 # --- filters that are named by a string -----------------------------------------------------------------------------
 def _lowered(terms: pa.Array) -> pa.Array:
-    """As every character has its lower case by itself; U+0130 alone has one of two characters."""
+    """Lowercase each character independently. U+0130 is the only one whose lower case has two characters."""
     return pc.utf8_lower(pc.replace_substring(terms, "\u0130", "i\u0307"))
 
 
 def _matching(pattern: str, *, removed: bool = False) -> TokenFilter:
-    """Terms in which an RE2 pattern is found, or the others."""
+    """Build a filter that keeps, or removes, the terms in which an RE2 pattern matches."""
 
     def passes(terms: pa.Array) -> pa.Array:
         found = pc.match_substring_regex(terms, pattern)
@@ -132,7 +131,7 @@ def _with_ascii_digits(term: str) -> str:
 
 _ARABIC_LETTERS: Final = str.maketrans("\u0622\u0623\u0625\u0629\u0649", "\u0627\u0627\u0627\u0647\u064a")
 _ARABIC_MARKS: Final = dict.fromkeys([0x640, *range(0x64B, 0x660)])
-"""The stretching stroke, and signs of vowels."""
+"""The tatweel and the vowel marks."""
 
 lowercase: Final = mapping(_lowered)
 chinese_alphanumeric: Final = _matching(r"[\p{Han}0-9A-Za-z]")
@@ -153,7 +152,7 @@ NAMED: Final[Mapping[str, TokenFilter]] = {
 
 # --- filters that are described by an object ------------------------------------------------------------------------
 def stop(stop_words: Sequence[str]) -> TokenFilter:
-    """Removes these words; `_english_` and its like stand for the lists of their languages."""
+    """Build a filter that removes these words. Names such as `_english_` stand for a language's list."""
     known = STOP_LISTS.union(MORE_STOP_LISTS)
     languages = [word[1:-1] for word in stop_words if word[:1] == word[-1:] == "_" and word[1:-1] in known]
     plain = pa.array(set(stop_words) - {f"_{language}_" for language in languages}, pa.large_string())
@@ -161,7 +160,7 @@ def stop(stop_words: Sequence[str]) -> TokenFilter:
 
 
 def stop_list(language: str) -> TokenFilter:
-    """Removes the stop words of a language."""
+    """Build a filter that removes a language's stop words."""
     if language in STOP_LISTS:
         return by_tantivy(lambda library: library.stopword(language))
     listed = library("stopwordsiso", "stopwordsiso", f"the list of {language} stop words").stopwords
@@ -170,7 +169,7 @@ def stop_list(language: str) -> TokenFilter:
 
 
 def stemmer(language: str) -> TokenFilter:
-    """The Snowball stemmer of one of `STEMMED`."""
+    """Build the Snowball stemmer for a language in `STEMMED`."""
     return by_tantivy(lambda library: library.stemmer(language))
 
 
@@ -204,7 +203,7 @@ def _stemmer(parameters: Parameters) -> TokenFilter:
 
 
 def _regex(parameters: Parameters) -> TokenFilter:
-    """Patterns may look around, which RE2 does not offer; one that takes too long on a term is refused then."""
+    """Build a regex filter. It supports lookaround, which RE2 does not, and so needs a per-term timeout."""
     expression = parameters.get("expr")
     if not isinstance(expression, str):
         raise AnalyzerError("regex filter expr should be string")
@@ -228,7 +227,7 @@ def _synonym(parameters: Parameters) -> TokenFilter:
 
 
 def _pinyin(parameters: Parameters) -> TokenFilter:
-    """Chinese words as they are spoken, without tones: character by character, as one word, or their first letters."""
+    """Build a filter that converts Chinese words to toneless pinyin: per character, joined, or as initials."""
     chosen = {}
     for name, default in _PINYIN_FORMS.items():
         chosen[name] = parameters.get(name, default)
@@ -262,7 +261,7 @@ _DESCRIBED: Final[Mapping[str, Callable[[Parameters], TokenFilter]]] = {
 
 
 def make_filter(description: object) -> TokenFilter:
-    """The filter that one item of an analyzer's list `filter` describes."""
+    """Build the filter described by one item of an analyzer's `filter` list."""
     if description == "pinyin":
         return _pinyin({})
     if isinstance(description, str):

@@ -1,9 +1,9 @@
-"""The tokenizer `grpc`: another server finds the words, by Milvus's service `milvus.proto.tokenizer.Tokenizer`.
+"""The `grpc` tokenizer: calls a remote server that implements Milvus's `milvus.proto.tokenizer.Tokenizer` service.
 
-Whoever may create a collection, or try an analyzer, writes the address. So it is called only where the operator allows
-it (`Callees`). Analyzers are used on the event loop and on threads that compute; neither may wait for a server. So one
-that does says so (`Tokenizer.waits`): its work is handed to `run_analysis`, and filters, which analyse wherever they
-are, cannot have it (`fields.check_text_fields`).
+Any user who can create a collection or run an analyzer can supply the address, so only addresses that the operator
+allows (`Callees`) are called. Analyzers run on the event loop and on compute threads, and neither may block on a
+server. So a remote analyzer sets `Tokenizer.waits` and runs through `run_analysis`. Filters analyze text wherever they
+run, so they cannot use it (`fields.check_text_fields`).
 """
 
 from __future__ import annotations
@@ -35,42 +35,42 @@ T = TypeVar("T")
 METHOD: Final = "/milvus.proto.tokenizer.Tokenizer/Tokenize"
 ANSWER_WITHIN_S: Final = 10.0
 CALLS_MAX: Final = 32
-"""Texts of one batch that the other server has at once."""
+"""Concurrent calls per batch of texts."""
 THREADS: Final = 8
-"""Batches that wait at once."""
+"""Batches in flight at once."""
 
 _THREADS: Final = ThreadPool("tokenizers", THREADS)
 
 
 class Callees:
-    """The servers that analyzers may name, as `Address.origin` has them: the composition root knows."""
+    """The allowlist of tokenizer servers, as `Address.origin` values. The composition root sets it."""
 
     allowed: frozenset[str] = frozenset()
 
 
 async def run_waiting(function: Callable[..., T], *arguments: Any) -> T:
-    """Work with an analyzer that waits, on threads that may."""
+    """Run a function that uses a remote analyzer, on threads that may block."""
     return await _THREADS.run(function, *arguments)
 
 
 async def run_analysis(compute: Compute, waits: bool, cost_us: float, function: Callable[..., T], *arguments: Any) -> T:
-    """As `run_weighed`, for a function that analyses texts; `waits`: with an analyzer that does."""
+    """Run a text analysis like `run_weighed`, or on the blocking pool if the analyzer `waits`."""
     if waits:
         return await run_waiting(function, *arguments)
     return await run_weighed(compute, cost_us, function, *arguments)
 
 
 async def run_first_analysis(compute: Compute, waits: bool, function: Callable[..., T], *arguments: Any) -> T:
-    """The same where a dictionary may be loaded."""
+    """Run a text analysis that may have to load a dictionary, on a thread that may block."""
     return await (run_waiting if waits else compute.run_io)(function, *arguments)
 
 
 def remote(parameters: Parameters) -> Tokenizer:
-    """Of the parameters `endpoint` and `parameters`. AnalyzerError."""
+    """Build the tokenizer from `endpoint` and `parameters`. Raises AnalyzerError if they are invalid."""
     address, options = _address(parameters.get("endpoint")), b"".join(_options(parameters.get("parameters", [])))
     if "tls" in parameters:
         raise AnalyzerError(
-            "grpc tokenizer: files for tls cannot be named; https:// trusts what the server's system does"
+            "grpc tokenizer: files for tls cannot be named; https:// uses the server's system trust store"
         )
     return Tokenizer(lambda texts: _tokens(texts, _asked(address, options, texts.to_pylist())), waits=True)
 
@@ -83,7 +83,7 @@ def _address(endpoint: object) -> Address:
     except ValueError:
         address = None
     if address is None or address.target.strip("/"):
-        raise AnalyzerError(f"grpc tokenizer endpoint [{endpoint}] is no address such as http://127.0.0.1:50051")
+        raise AnalyzerError(f"grpc tokenizer endpoint [{endpoint}] is not an address such as http://127.0.0.1:50051")
     if address.origin not in Callees.allowed:
         raise AnalyzerError(
             f"grpc tokenizer endpoint [{endpoint}] may not be called: the setting models.tokenizers of the server does "
@@ -93,7 +93,7 @@ def _address(endpoint: object) -> Address:
 
 
 def _options(described: object) -> Iterator[bytes]:
-    """Each as the field of a request."""
+    """Yield each option encoded as a field of the request message."""
     if not isinstance(described, list):
         raise AnalyzerError("grpc tokenizer parameters must be array")
     for one in described:
@@ -106,7 +106,7 @@ def _options(described: object) -> Iterator[bytes]:
 
 # --- calls ----------------------------------------------------------------------------------------------------------
 def _asked(address: Address, options: bytes, texts: Sequence[str]) -> list[bytes]:
-    """The answer for each text."""
+    """Call the server for each text and return the responses."""
     import grpc
 
     call, pending, answers = _method(address.origin), deque[Any](), list[bytes]()
@@ -119,7 +119,7 @@ def _asked(address: Address, options: bytes, texts: Sequence[str]) -> list[bytes
     except grpc.RpcError as error:
         for one in pending:
             one.cancel()
-        told = f"the tokenizer at {address.origin} says {error.code().name}: {error.details()}"
+        told = f"the tokenizer at {address.origin} returned {error.code().name}: {error.details()}"
         if error.code() is grpc.StatusCode.INVALID_ARGUMENT:
             raise AnalyzerError(told) from None
         raise FunctionUnavailableError(told) from None
@@ -128,7 +128,7 @@ def _asked(address: Address, options: bytes, texts: Sequence[str]) -> list[bytes
 
 @cache
 def _method(origin: str) -> Any:
-    """The call, over a channel that is kept."""
+    """Return the Tokenize stub on a cached channel."""
     import grpc
 
     parts = urlsplit(origin)
@@ -141,7 +141,7 @@ def _method(origin: str) -> Any:
 
 
 class _Token(NamedTuple):
-    """As the other server tells it: bytes of the text, from and to, and where it stands among the words."""
+    """A token as the server returns it, with byte offsets and its position among the words."""
 
     term: str
     start: int
@@ -150,17 +150,19 @@ class _Token(NamedTuple):
 
 
 def _tokens(texts: pa.Array, answers: Sequence[bytes]) -> Tokens:
-    """FunctionUnavailableError for an answer that is none."""
+    """Decode the responses. Raises FunctionUnavailableError if one is invalid."""
     try:
         found = [[_token(one) for one in contents(fields(answer), 1)] for answer in answers]
     except (CorruptedError, UnicodeDecodeError) as error:
-        raise FunctionUnavailableError(f"the tokenizer gives a wrong answer: {error}") from None
+        raise FunctionUnavailableError(f"the tokenizer returned an invalid response: {error}") from None
     every = [token for of_text in found for token in of_text]
     counts = np.array([len(of_text) for of_text in found], np.int64)
     starts, ends, positions = np.array([token[1:] for token in every], np.int64).reshape(-1, 3).T
     sizes = np.array([len(text.encode()) for text in texts.to_pylist()], np.int64)
     if ((starts < 0) | (starts > ends) | (ends > np.repeat(sizes, counts)) | (positions < 0)).any():
-        raise FunctionUnavailableError("the tokenizer gives a wrong answer: a word stands outside of its text")
+        raise FunctionUnavailableError(
+            "the tokenizer returned an invalid response: a token's offsets lie outside its text"
+        )
     numbers, terms = numbered(pa.array([token.term for token in every], pa.large_string()))
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
     one = np.ones(len(every), np.int32)

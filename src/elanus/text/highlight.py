@@ -1,7 +1,8 @@
-"""Pieces of texts in which the words that were asked for are marked.
+"""Highlighting: fragments of a text with the query's words wrapped in tags.
 
-Words that touch are one mark. A fragment begins `fragment_offset` characters before a mark and is `fragment_size` long,
-longer where a mark ends later; marks that begin within it are in it, the next one begins another.
+Adjacent matches are merged into one highlight. A fragment starts `fragment_offset` characters before a highlight and is
+`fragment_size` long, or longer if a highlight ends later. It includes the highlights that start within it; the next one
+starts a new fragment.
 """
 
 from __future__ import annotations
@@ -25,15 +26,17 @@ _QUERY_TYPES: Final = ("TextMatch",)
 
 
 class HighlightQuery(msgspec.Struct, frozen=True):
-    """Words of `text` are marked in `field`."""
+    """Highlights the words of `text` in `field`."""
 
     field: str
     text: str
 
 
 class Highlighting(msgspec.Struct, frozen=True):
-    """What is marked in the fields of hits, and how. `marks_search_text`: also the words of a search by text. Tags are
-    taken in turn, mark after mark."""
+    """Highlighting options.
+
+    `marks_search_text` also highlights the words of a full-text search. Successive highlights cycle through the tags.
+    """
 
     queries: tuple[HighlightQuery, ...] = ()
     marks_search_text: bool = False
@@ -45,7 +48,7 @@ class Highlighting(msgspec.Struct, frozen=True):
 
 
 def highlighting(params: Mapping[str, str]) -> Highlighting:
-    """What the parameters of a lexical highlighter mean. BadParameterError."""
+    """Parse the parameters of a lexical highlighter. Raises BadParameterError if they are invalid."""
     marks = params.get("highlight_search_text", "false")
     if marks.lower() not in ("true", "false", "1", "0", "t", "f"):
         raise BadParameterError(f"unmarshal highlight_search_text as bool failed: {marks}")
@@ -101,14 +104,14 @@ def _query(described: object) -> HighlightQuery:
 # --- fragments ------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class _Span:
-    """Characters of a text, from and to."""
+    """A range of characters [start, end)."""
 
     start: int
     end: int
 
 
 def marked(texts: pa.Array, tokens: Tokens, wanted: Sequence[Collection[str]], how: Highlighting) -> list[list[str]]:
-    """The fragments of each text, whose tokens these are; marked are words whose terms are among those wanted of it."""
+    """Return each text's fragments, highlighting those of its `tokens` whose terms are in its `wanted` set."""
     terms = tokens.terms.to_pylist()
     numbers = tokens.term_numbers.tolist()
     found = []
@@ -130,7 +133,7 @@ def marked(texts: pa.Array, tokens: Tokens, wanted: Sequence[Collection[str]], h
 
 
 def _character_numbers(text: str) -> np.ndarray:
-    """Of each byte of the text the number of the character that begins there, and their count."""
+    """Map the byte offset of each character to its index, and the end of the text to the character count."""
     encoded = np.frombuffer(text.encode(), np.uint8)
     starts = character_starts(encoded)
     numbers = np.zeros(len(encoded) + 1, np.int64)
@@ -140,7 +143,7 @@ def _character_numbers(text: str) -> np.ndarray:
 
 
 def _joined(spans: Iterable[tuple[int, int]]) -> list[_Span]:
-    """Spans in order, those that touch as one."""
+    """Sort the spans and merge those that touch or overlap."""
     joined: list[_Span] = []
     for start, end in sorted(spans):
         if joined and start <= joined[-1].end:

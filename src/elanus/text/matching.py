@@ -1,4 +1,4 @@
-"""What a text filter asks of texts: some of its words, or all of them as a phrase."""
+"""The predicates of text match filters: a minimum number of terms, or a phrase."""
 
 from __future__ import annotations
 
@@ -15,46 +15,44 @@ from elanus.text.compiled.phrases import Asked, Stands, texts_with_phrase
 from elanus.text.positions import Occurrences
 
 COMPILED_MIN: Final = 1 << 18
-"""Occurrences of all terms below which the memory that numba takes is not worth it."""
+"""With fewer occurrences in total, the kernel does not justify numba's memory."""
 _NEAREST_COST: Final = 8
-"""Of finding the next occurrence of another word, as one whose text is marked costs 1."""
+"""Cost of finding the next occurrence of another term, relative to marking one text."""
 
 
 class TextTest(Protocol):
-    """A question about each text."""
+    """A predicate on analyzed texts."""
 
     @property
     def terms(self) -> tuple[str, ...]:
-        """The terms that it is about."""
+        """The terms that it uses."""
         ...
 
     def passing(self, occurrences: Occurrences, spans: Sequence[slice]) -> Mask:
-        """The texts that pass; `spans` are those of the terms."""
+        """Return the mask of matching texts. `spans` are the occurrence ranges of `terms`."""
         ...
 
     def effort(self, spans: Sequence[slice]) -> int:
-        """About how many occurrences `passing` looks at; no fewer than texts that pass."""
+        """Estimate how many occurrences `passing` reads; also an upper bound on the matching texts."""
         ...
 
 
 def passing(test: TextTest, occurrences: Occurrences) -> Mask:
-    """The texts that pass."""
+    """Return the mask of texts that match `test`."""
     return test.passing(occurrences, occurrences.spans(test.terms))
 
 
 @dataclass(frozen=True, slots=True)
 class SomeWords:
-    """A text passes that holds at least `count_min` of the terms; one that is named twice counts twice."""
+    """Matches texts that contain at least `count_min` of the terms. A repeated query term counts each time."""
 
     terms: tuple[str, ...]
     count_min: int = 1
 
     def effort(self, spans: Sequence[slice]) -> int:
-        """See `TextTest`."""
         return sum(span.stop - span.start for span in spans)
 
     def passing(self, occurrences: Occurrences, spans: Sequence[slice]) -> Mask:
-        """See `TextTest`."""
         if self.count_min <= 1:
             return occurrences.mask(spans)
         if self.count_min > len(spans):
@@ -67,10 +65,10 @@ class SomeWords:
 
 @dataclass(frozen=True, slots=True)
 class Phrase:
-    """A text passes where the terms stand as in the phrase, each at most `slop` positions away: with every occurrence
-    moved back by its term's position in the phrase, some choice of one for each term lies within `slop` positions.
+    """Matches texts that contain the terms as a phrase, within `slop` positions.
 
-    So words of another order or in between cost as many positions as they are moved.
+    With every occurrence shifted back by its term's position in the phrase, one occurrence of each term must lie within
+    a window of `slop` positions. So reordered or intervening words cost as many positions as the terms are displaced.
     """
 
     terms: tuple[str, ...]
@@ -78,11 +76,9 @@ class Phrase:
     slop: int = 0
 
     def effort(self, spans: Sequence[slice]) -> int:
-        """See `TextTest`."""
         return _NEAREST_COST * min((span.stop - span.start for span in spans), default=0)
 
     def passing(self, occurrences: Occurrences, spans: Sequence[slice]) -> Mask:
-        """See `TextTest`."""
         if len(spans) <= 1:
             return occurrences.mask(spans)
         order = sorted(range(len(spans)), key=lambda place: spans[place].stop - spans[place].start)
@@ -99,19 +95,19 @@ class Phrase:
 
 
 def _read_only(values: npt.NDArray[Any]) -> npt.NDArray[Any]:
-    """As arrays of a file are: a kernel is compiled for either kind."""
+    """Return a read-only view, like a mapped file's arrays, so that numba compiles only one signature."""
     view = values.view()
     view.flags.writeable = False
     return view
 
 
 def some_words(analyzer: Analyzer, text: str, count_min: int = 1) -> SomeWords:
-    """The words of a text."""
+    """Build a `text_match` predicate from the query text."""
     return SomeWords(tuple(analyzer.terms(text)), count_min)
 
 
 def phrase(analyzer: Analyzer, text: str, slop: int = 0) -> Phrase:
-    """A text as a phrase."""
+    """Build a `phrase_match` predicate from the query text."""
     tokens = analyzer.tokens([text])
     terms = tokens.terms.to_pylist()
     return Phrase(

@@ -1,4 +1,4 @@
-"""Fields whose texts are in several languages: another field of the row names the analyzer."""
+"""Multi-language fields, where another field of each row selects the analyzer."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from elanus.text.tokens import Tokens, numbered
 
 
 class MultiAnalyzer:
-    """`by_field`: the field that names each row's analyzer. Immutable; any number of threads may use it."""
+    """A set of analyzers; the field `by_field` names each row's. Immutable and thread-safe."""
 
     def __init__(self, by_field: str, analyzers: Mapping[str, Analyzer], aliases: Mapping[str, str]) -> None:
         self.by_field = by_field
@@ -27,18 +27,18 @@ class MultiAnalyzer:
 
     @property
     def version(self) -> str:
-        """Another one whenever a text may get other terms."""
+        """A hash that changes whenever a text could produce different terms."""
         parts = [f"{name}={analyzer.version}" for name, analyzer in sorted(self._analyzers.items())]
         parts += [f"{alias}->{name}" for alias, name in sorted(self._aliases.items())]
         return hashlib.blake2b("\0".join([self.by_field, *parts]).encode(), digest_size=16).hexdigest()
 
     def analyzer(self, name: str | None) -> Analyzer:
-        """The analyzer of that name or alias; of others and None the default one."""
+        """Return the analyzer with this name or alias, or the default one for None and unknown names."""
         given = name or DEFAULT
         return self._analyzers.get(self._aliases.get(given, given), self._analyzers[DEFAULT])
 
     def tokens(self, texts: Sequence[str] | pa.Array, names: Sequence[str | None] | pa.Array) -> Tokens:
-        """The tokens of each text by the analyzer that is named with it."""
+        """Tokenize each text with the analyzer named at the same index."""
         given = names if isinstance(names, pa.Array) else pa.array(names, pa.large_string())
         numbers, distinct = numbered(pc.fill_null(given, DEFAULT))
         analyzers = [self.analyzer(name) for name in distinct.to_pylist()]
@@ -46,7 +46,7 @@ class MultiAnalyzer:
 
 
 def make_multi_analyzer(parameters: Parameters | str) -> MultiAnalyzer:
-    """Of a field's `multi_analyzer_params`, as a mapping or as JSON. AnalyzerError if they describe none."""
+    """Build from `multi_analyzer_params`, given as a mapping or JSON. Raises AnalyzerError if they are invalid."""
     described = decoded(parameters)
     if "by_field" not in described:
         raise AnalyzerError("multi analyzer params now must set by_field to specify with field decide analyzer")

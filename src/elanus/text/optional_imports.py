@@ -1,4 +1,4 @@
-"""Libraries that not every installation has, loaded when an analyzer needs them."""
+"""Imports optional libraries when an analyzer needs them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _EXTRAS: Final = {
 
 
 def library(module: str, package: str, what: str) -> Any:
-    """The module of a package. AnalyzerError says how to install it where it is missing."""
+    """Import a module. Raises AnalyzerError, with install instructions, if its package is missing."""
     try:
         return import_module(module)
     except ImportError:

@@ -1,4 +1,4 @@
-"""Reading the JSON that describes an analyzer, with Milvus's words for what is wrong."""
+"""Parses the JSON that describes an analyzer, with Milvus's error messages."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Parameters: TypeAlias = Mapping[str, Any]
 
 
 def decoded(parameters: Parameters | str | None) -> dict[str, Any]:
-    """The parameters as plain values; of None and an empty text there are none."""
+    """Decode the parameters to a plain dict; None and an empty string give an empty one."""
     if not parameters:
         return {}
     try:
@@ -27,7 +27,7 @@ def decoded(parameters: Parameters | str | None) -> dict[str, Any]:
 
 
 def words(value: object, what: str) -> list[str]:
-    """A list of strings."""
+    """Return `value`. Raises AnalyzerError unless it is a list of strings."""
     if not isinstance(value, list):
         raise AnalyzerError(f"{what} should be array")
     if not all(isinstance(word, str) for word in value):

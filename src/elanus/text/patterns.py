@@ -39,7 +39,7 @@ def compiled_pattern(pattern: str) -> Any:
     except RecursionError:
         raise AnalyzerError(f"regex filter expr {shown} nests too deeply; use fewer groups") from None
     except (regex.error, ValueError, KeyError, OverflowError) as error:
-        raise AnalyzerError(f"regex filter expr {shown} is no regular expression: {error}") from None
+        raise AnalyzerError(f"regex filter expr {shown} is not a valid regular expression: {error}") from None
 
 
 def unrolled_size(pattern: str) -> float:

@@ -1,6 +1,6 @@
-"""Where terms stand in texts: of each term the texts that hold it, and its positions there.
+"""A positional inverted index: for each term, the texts that contain it and its positions there.
 
-This is what text filters ask, whether it was just made of texts (`of`) or lies in the file of an index.
+Text match filters query this structure, whether it was just built from texts (`of`) or mapped from an index file.
 """
 
 from __future__ import annotations
@@ -21,8 +21,11 @@ from elanus.text.tokens import Tokens, numbered
 
 @dataclass(frozen=True, slots=True)
 class Occurrences:
-    """`terms` (large_string) ascend by their bytes, each once. Term i stands in texts[starts[i]:starts[i + 1]], which
-    ascend, a text as often as the term stands there; `positions` are where, ascending in a text."""
+    """Term occurrences in a set of texts.
+
+    `terms` (large_string) are distinct and sorted bytewise. Term i occurs in the ascending texts[starts[i]:starts[i +
+    1]], with one entry per occurrence. `positions` is parallel to `texts` and ascending within each text.
+    """
 
     terms: pa.Array
     starts: npt.NDArray[Any]
@@ -32,7 +35,7 @@ class Occurrences:
 
     @classmethod
     def of(cls, tokens: Tokens) -> Occurrences:
-        """Of the texts that these tokens were made of."""
+        """Build the index from tokens."""
         order = np.asarray(pc.array_sort_indices(tokens.terms)).astype(np.int64)
         ranks = np.empty(len(order), np.uint32)
         ranks[order] = np.arange(len(order), dtype=np.uint32)
@@ -51,7 +54,7 @@ class Occurrences:
 
     @classmethod
     def merged(cls, parts: Sequence[Occurrences]) -> Occurrences:
-        """Of the texts of all parts, part after part; at least one. Nothing is sorted but the terms."""
+        """Merge one or more indexes, concatenating their texts. Only the terms need sorting."""
         if len(parts) == 1:
             return parts[0]
         numbers, words = numbered(pa.concat_arrays([part.terms for part in parts]))
@@ -84,7 +87,7 @@ class Occurrences:
         return int(self.terms.nbytes) + self.starts.nbytes + self.texts.nbytes + self.positions.nbytes
 
     def spans(self, wanted: Sequence[str]) -> list[slice]:
-        """Of each wanted term its part of `texts` and `positions`; an empty one where no text holds it."""
+        """Return each term's slice of `texts` and `positions`, which is empty if the term does not occur."""
         found = []
         places = pc.search_sorted(self.terms, pa.array(wanted, self.terms.type)).to_pylist() if wanted else []
         for term, place in zip(wanted, places, strict=True):
@@ -93,7 +96,7 @@ class Occurrences:
         return found
 
     def mask(self, spans: Sequence[slice]) -> Mask:
-        """The texts in any of these spans."""
+        """Return the mask of texts in any of these spans."""
         mask = np.zeros(self.text_count, np.bool_)
         for span in spans:
             mask[self.texts[span]] = True

@@ -1,6 +1,6 @@
-"""Tokens as the longest runs of characters of a set, found for many texts at once.
+"""Vectorized tokenization into maximal runs of characters from a set.
 
-Texts lie one after the other in one buffer of UTF-8. Whether a character is of the set is noted at each of its bytes.
+The texts are concatenated in one UTF-8 buffer. Each character's membership in the set is marked on all of its bytes.
 """
 
 from __future__ import annotations
@@ -17,17 +17,16 @@ from elanus.model.columns import Mask, Rows
 from elanus.text.tokens import Tokens, numbered
 
 BLOCK_BYTES: Final = 1 << 18
-"""Texts of so many bytes are looked at together: what is made of them stays in the cache, and no step holds the
-interpreter for long."""
+"""Bytes of text processed per block, so that intermediate data stays in the CPU cache and the GIL is held briefly."""
 SHORT_BYTES: Final = 512
 _MARKED: Final = re.compile(rb"\x01+")
 _CONTINUATION: Final = 0x80
 _LEADS: Final = np.array([0xC0, 0xE0, 0xF0], np.uint8)
-"""From these on a byte begins a character of two, three, four bytes."""
+"""The lowest lead bytes of two-, three- and four-byte characters."""
 
 
 class Runs(NamedTuple):
-    """Where runs begin and end, in bytes of the buffer, and their bytes one after the other."""
+    """The start and end offsets of runs in the buffer, and their concatenated bytes."""
 
     starts: Rows
     ends: Rows
@@ -42,7 +41,7 @@ class Utf8(NamedTuple):
 
     @staticmethod
     def of(texts: pa.Array) -> Utf8:
-        """A view of a large_string array without NULLs."""
+        """View a large_string array without NULLs."""
         if not len(texts):
             return Utf8(np.zeros(0, np.uint8), np.zeros(1, np.int64))
         _, offset_buffer, data_buffer = texts.buffers()
@@ -52,7 +51,7 @@ class Utf8(NamedTuple):
 
 
 def split(texts: pa.Array, inside: Mask) -> Tokens:
-    """The runs of characters that are `inside`, numbered in each text."""
+    """Tokenize each text into runs of the characters in `inside`."""
     if len(texts) == 1 and texts.nbytes <= SHORT_BYTES and (short := texts[0].as_py()).isascii():
         return _split_short(short, inside)
     text = Utf8.of(texts)
@@ -74,12 +73,12 @@ def split(texts: pa.Array, inside: Mask) -> Tokens:
 
 
 def short_runs(text: str, inside: Mask) -> list[tuple[int, int]]:
-    """Where the runs of a text in ASCII begin and end."""
+    """Return the (start, end) of each run in an ASCII text."""
     return [run.span() for run in _MARKED.finditer(text.encode().translate(inside[:256].tobytes()))]
 
 
 def _split_short(text: str, inside: Mask) -> Tokens:
-    """The same of one text in ASCII, such as a query: for so few characters, arrays are slower than words."""
+    """Tokenize one short ASCII text, such as a query, for which plain Python is faster than arrays."""
     edges = short_runs(text, inside)
     places: dict[str, int] = {}
     numbers = [places.setdefault(text[start:end], len(places)) for start, end in edges]
@@ -96,13 +95,13 @@ def _split_short(text: str, inside: Mask) -> Tokens:
 
 
 def strings(data: npt.NDArray[np.uint8], lengths: npt.NDArray[Any]) -> pa.Array:
-    """Strings of these lengths in bytes, which lie one after the other."""
+    """Build a string array from concatenated bytes and the length of each string."""
     offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(lengths)))
     return pa.LargeStringArray.from_buffers(len(lengths), pa.py_buffer(offsets), pa.py_buffer(data))
 
 
 def cut_out(data: npt.NDArray[np.uint8], starts: Rows, ends: Rows) -> pa.Array:
-    """The strings that stand at these bytes, which may overlap."""
+    """Return the strings at these byte ranges, which may overlap."""
     lengths = ends - starts
     stops = np.cumsum(lengths)
     places = np.arange(int(stops[-1]) if len(stops) else 0) + repeated(starts - stops + lengths, lengths)
@@ -110,13 +109,12 @@ def cut_out(data: npt.NDArray[np.uint8], starts: Rows, ends: Rows) -> pa.Array:
 
 
 def character_starts(data: npt.NDArray[np.uint8]) -> Rows:
-    """The bytes at which characters begin."""
+    """Return the byte offset of each character."""
     return np.flatnonzero((data & 0xC0) != _CONTINUATION)
 
 
 def byte_spans(texts: pa.Array, counts: Rows, spans: Rows) -> Rows:
-    """The bytes of words in their texts, from and to, of which `spans` (words, 2) are the characters; text i has
-    counts[i] of them."""
+    """Convert character `spans` (words, 2) to byte spans within their texts. Text i has counts[i] words."""
     text = Utf8.of(texts)
     places = np.append(character_starts(text.data), len(text.data))
     owners = repeated(np.arange(len(texts)), counts)
@@ -139,7 +137,7 @@ def _runs(text: Utf8, inside: Mask) -> Runs:
 
 
 def _block_runs(data: npt.NDArray[np.uint8], text_starts: Rows, inside: Mask) -> Runs:
-    """Of some texts; `text_starts` are the bytes at which they begin."""
+    """Find the runs in one block. `text_starts` are the byte offsets of its texts."""
     chosen = inside[data]
     wide = np.flatnonzero(data >= _LEADS[0])
     widths = np.searchsorted(_LEADS, data[wide], side="right") + 1
@@ -156,7 +154,7 @@ def _block_runs(data: npt.NDArray[np.uint8], text_starts: Rows, inside: Mask) ->
 
 
 def _edges(chosen: Mask, text_starts: Rows) -> tuple[Rows, Rows]:
-    """Where runs of True begin and end; none reaches into the next text."""
+    """Return the starts and ends of the runs of True, splitting them at text boundaries."""
     begins, ends = chosen.copy(), chosen.copy()
     begins[1:] &= ~chosen[:-1]
     begins[text_starts] = chosen[text_starts]

@@ -1,6 +1,6 @@
-"""Rules about words that mean the same: `a, b, c` for each other, `a => b, c` for others.
+"""Parses synonym rules: `a, b, c` makes words equivalent, and `a => b, c` maps a word to others.
 
-Before a comma, a blank, an arrow or a backslash that belongs to a word stands a backslash.
+A backslash escapes a comma, space, arrow or backslash that is part of a word.
 """
 
 from __future__ import annotations
@@ -12,13 +12,16 @@ from typing import Final
 from elanus.text.errors import AnalyzerError
 
 SYNONYM_PAIRS_MAX: Final = 1 << 20
-"""Pairs of a word and one of its synonyms in all rules of a filter."""
+"""The maximum number of (word, synonym) pairs over all rules of a filter."""
 _PART: Final = re.compile(r"\\(?P<escaped>=>|[,\\ ])|(?P<arrow>=>)|(?P<comma>,)|(?P<blank> +)|(?P<plain>[^\\,= ]+|=)")
 
 
 def synonym_table(rules: Sequence[str], expands: bool) -> dict[str, tuple[str, ...]]:
-    """What each word becomes, in the order of the rules. With `expands` a word is among its own synonyms; without, all
-    words of a rule become its first one, and those before an arrow what stands behind it."""
+    """Return the replacements of each word, in rule order.
+
+    With `expands`, a word is among its own synonyms. Without it, all words of a rule become its first word, and words
+    left of an arrow become those on the right.
+    """
     table: dict[str, dict[str, None]] = {}
     pair_count = 0
     for rule in rules:
@@ -34,7 +37,7 @@ def synonym_table(rules: Sequence[str], expands: bool) -> dict[str, tuple[str, .
 
 
 def _sides(rule: str) -> tuple[list[str], list[str] | None]:
-    """The words before the arrow and those behind it, None where there is no arrow."""
+    """Return the words left and right of the arrow; the latter is None if there is no arrow."""
     sides: list[list[str]] = [[]]
     for word in _words(rule):
         if word is None:
@@ -47,7 +50,7 @@ def _sides(rule: str) -> tuple[list[str], list[str] | None]:
 
 
 def _words(rule: str) -> Iterator[str | None]:
-    """Words, and None for an arrow; empty ones where nothing stands between two commas."""
+    """Yield a rule's words, None for an arrow, and an empty string for nothing between two commas."""
     word, ended, at = "", False, 0
     while at < len(rule):
         part = _PART.match(rule, at)

@@ -1,8 +1,7 @@
-"""What is kept of the texts of a column, so that a filter does not analyse them again.
+"""Caches the analyzed text of a column, so that filters do not analyze it again.
 
-The column may grow at its end; its rows never change. It is covered by pieces, each with the occurrences of terms in
-some rows. Rows that came since make a new piece, which takes in the last ones while these are not larger: so pieces are
-few.
+The column is append-only. It is covered by chunks, each with the term occurrences of a range of rows. New rows form a
+new chunk, which absorbs the preceding chunks as long as they are no larger, so there are few chunks.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from elanus.text.positions import Occurrences
 
 PIECE_ROWS_MAX: Final = 1 << 17
 PIECE_BYTES_MAX: Final = 64 * MIB
-"""So much of a column is analysed at once: what is made of texts on the way takes several times their room."""
+"""Limits on the text analyzed at once, since intermediate data is several times its size."""
 
 
 def piece_rows(texts: Column) -> int:
-    """How many rows of a column that is, as long as its texts are on average."""
+    """Return the rows per chunk, based on the column's average text length."""
     return max(1, min(PIECE_ROWS_MAX, PIECE_BYTES_MAX * len(texts) // max(1, texts.nbytes)))
 
 
@@ -41,7 +40,10 @@ class _Piece(NamedTuple):
 
 
 class KeptTexts:
-    """Pieces are replaced in one assignment, so that threads may share them; at worst rows are analysed twice."""
+    """The cached chunks of one column.
+
+    They are replaced in a single assignment, so threads may share the cache; at worst rows are analyzed twice.
+    """
 
     def __init__(self) -> None:
         self._pieces: tuple[_Piece, ...] = ()
@@ -52,7 +54,7 @@ class KeptTexts:
         return sum(piece.occurrences.nbytes for piece in self._pieces)
 
     def passing(self, test: TextTest, texts: Column, analyzer: Analyzer, first: int = 0) -> Mask:
-        """Which of these texts, the whole column, pass from row `first` on."""
+        """Return the match mask for the rows from `first` on. `texts` is the whole column."""
         pieces = self._covering(texts, analyzer)
         masks = [passing(test, piece.occurrences) for piece in pieces if piece.stop > first]
         skipped = next((piece.first for piece in pieces if piece.stop > first), first)

@@ -1,4 +1,4 @@
-"""Tokenizers: how texts fall into terms. Names and parameters are Milvus's; others are ignored, as there."""
+"""Tokenizers, which split texts into terms. Names and parameters are Milvus's; as there, unknown ones are ignored."""
 
 from __future__ import annotations
 
@@ -22,8 +22,11 @@ from elanus.text.tokens import Tokens
 
 @dataclass(frozen=True, slots=True)
 class Tokenizer:
-    """`tokenize` takes texts (large_string, no NULLs). `packages`: whose next version may find other words. `waits`:
-    another server finds them, see `remote`. `short_words`, where there is one: the same words of a text in ASCII."""
+    """A tokenizer. `tokenize` takes large_string texts without NULLs.
+
+    `packages` are those whose version affects the result. `waits` means that it calls a remote server (see
+    `grpc_tokenizer`). `short_words`, if set, is an equivalent fast path for one ASCII text.
+    """
 
     tokenize: Callable[[pa.Array], Tokens]
     packages: tuple[str, ...] = ()
@@ -32,7 +35,7 @@ class Tokenizer:
 
 
 def _by_characters(inside: Callable[[], Mask], packages: tuple[str, ...] = ()) -> Tokenizer:
-    """Words are the longest runs of these characters."""
+    """Build a tokenizer whose tokens are maximal runs of these characters."""
 
     def short_words(text: str) -> list[str]:
         return [text[start:end] for start, end in short_runs(text, inside())]
@@ -41,7 +44,7 @@ def _by_characters(inside: Callable[[], Mask], packages: tuple[str, ...] = ()) -
 
 
 STANDARD: Final = _by_characters(alphanumeric, (f"unicode=={UNICODE_VERSION}",))
-"""The longest runs of letters and digits."""
+"""Tokens are maximal runs of letters and digits."""
 _SPACES: Final = "\t\n\x0c\r "
 
 
@@ -51,7 +54,7 @@ def _between_spaces() -> Mask:
 
 
 WHITESPACE: Final = _by_characters(_between_spaces)
-"""What stands between spaces, tabs and line ends."""
+"""Splits at spaces, tabs and line ends."""
 
 _GROUPS: Final[Mapping[str, Callable[[], Mask]]] = {
     "whitespace": lambda: of_characters(WHITE_SPACE),
@@ -67,7 +70,7 @@ _GROUPS: Final[Mapping[str, Callable[[], Mask]]] = {
 
 
 def char_group(parameters: Parameters) -> Tokenizer:
-    """What stands between characters that are named, or are of a group that is."""
+    """Build a tokenizer that splits at the given characters or named character groups."""
     if "delimiters" not in parameters:
         raise AnalyzerError("char group tokenizer delimiters can't be empty")
     inside = np.ones(len(alphanumeric()), np.bool_)

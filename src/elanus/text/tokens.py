@@ -1,4 +1,4 @@
-"""The tokens of many texts at once, as columns."""
+"""A columnar representation of the tokens of many texts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.text.errors import TextError
 Numbers: TypeAlias = npt.NDArray[np.int32]
 EXPANSION_MAX: Final = 8
 EXPANSION_ALLOWANCE: Final = 1 << 20
-"""Filters may make `EXPANSION_MAX` tokens of each token on average, and this many more in one batch of texts."""
+"""Filters may turn each token into `EXPANSION_MAX` tokens on average, plus this many per batch of texts."""
 
 
 def check_expansion(before: int, after: int) -> None:
@@ -31,8 +31,10 @@ def check_expansion(before: int, after: int) -> None:
 
 
 class Rewritten(NamedTuple):
-    """What became of distinct terms: terms[j] was made of the given term sources[j], ascending. One that is no source
-    is gone, one that is several has become several terms."""
+    """A filter's output: terms[j] came from input term sources[j], and `sources` is ascending.
+
+    An input term that does not appear was removed; one that appears several times was expanded.
+    """
 
     terms: pa.Array
     sources: Rows
@@ -40,12 +42,12 @@ class Rewritten(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Tokens:
-    """Tokens of texts, text after text: those of text i are offsets[i] to offsets[i + 1].
+    """The tokens of several texts: text i has tokens offsets[i] to offsets[i + 1].
 
-    `terms` (large_string) are the distinct terms in no particular order; some may have no token. Of each token:
-    `term_numbers`, its place in `terms`; `positions`, where it stands in its text, with gaps where tokens were removed;
-    `position_lengths`, how many positions it covers; `starts` and `ends`, its bytes in the UTF-8 of the text as it was
-    given.
+    `terms` (large_string) are the distinct terms in no particular order; some may be unused. Per token, `term_numbers`
+    is its index in `terms`, `positions` its position in its text (with gaps where tokens were removed),
+    `position_lengths` the number of positions it spans, and `starts` and `ends` its UTF-8 byte offsets in the original
+    text.
     """
 
     terms: pa.Array
@@ -66,11 +68,11 @@ class Tokens:
 
     @property
     def text_numbers(self) -> Rows:
-        """Of each token the text that it is of."""
+        """The index of each token's text."""
         return repeated(np.arange(self.text_count), np.diff(self.offsets))
 
     def take(self, texts: Rows) -> Tokens:
-        """The tokens of these texts, in this order."""
+        """Return the tokens of these texts, in this order."""
         starts = self.offsets[texts]
         counts = self.offsets[texts + 1] - starts
         offsets = np.concatenate((np.zeros(1, np.int64), np.cumsum(counts)))
@@ -78,7 +80,7 @@ class Tokens:
         return self._chosen(self.terms, self.term_numbers[chosen], chosen, offsets)
 
     def rewritten(self, new: Rewritten) -> Tokens:
-        """The tokens with other terms. Where a term has become several, its tokens have, at one position."""
+        """Apply a filter's output. A token whose term was expanded becomes several tokens at the same position."""
         numbers, terms = numbered(new.terms)
         counts = np.bincount(new.sources, minlength=len(self.terms))
         if len(counts) and counts.min() == counts.max() == 1:
@@ -93,7 +95,7 @@ class Tokens:
         return self._chosen(terms, numbers[places], chosen, np.concatenate((np.zeros(1, np.int64), ends))[self.offsets])
 
     def _chosen(self, terms: pa.Array, numbers: Numbers, chosen: Rows, offsets: Rows) -> Tokens:
-        """Other terms and texts for tokens of these."""
+        """Return the `chosen` tokens with new terms and text offsets."""
         return Tokens(
             terms,
             numbers,
@@ -106,13 +108,13 @@ class Tokens:
 
 
 def numbered(words: pa.Array) -> tuple[Numbers, pa.Array]:
-    """The place of each word among the distinct ones, and these."""
+    """Dictionary-encode words: return each word's index, and the distinct words."""
     encoded = pc.dictionary_encode(words)
     return np.asarray(encoded.indices), encoded.dictionary
 
 
 def joined(parts: Sequence[Tokens]) -> Tokens:
-    """The tokens of all texts of the parts, part after part; at least one."""
+    """Concatenate the texts of one or more `Tokens`."""
     if len(parts) == 1:
         return parts[0]
     numbers, terms = numbered(pa.concat_arrays([part.terms for part in parts]))

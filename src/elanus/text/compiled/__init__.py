@@ -1,1 +1,1 @@
-"""Kernels of text filters, in two forms each; see `base.kernel`."""
+"""JIT kernels for text match filters, each with a NumPy fallback; see `base.jit`."""

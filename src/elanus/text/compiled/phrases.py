@@ -1,7 +1,7 @@
-"""Texts in which terms stand as in a phrase.
+"""The phrase matching kernel.
 
-Every occurrence is moved back by its term's place in the phrase. A text passes where some choice of one occurrence of
-each term then lies within `slop` positions.
+Each occurrence's position is shifted back by its term's offset in the phrase. A text matches if one occurrence of each
+term can then be chosen so that all lie within `slop` positions.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from elanus.base.chunked_numpy import distinct, repeated
 from elanus.base.jit import kernel, part
 
 _SEARCH_COST: Final = 32
-"""Of finding a text among others, as looking at one costs 1."""
+"""Cost of a binary search for one text, relative to scanning one entry."""
 STRIDE: Final = 8
 FAR: Final = 64
-"""Occurrences that are passed over at once; beyond so many, twice as many each time."""
+"""The initial stride for skipping occurrences, and the distance beyond which the stride doubles each time."""
 SCANNED: Final = 64
-"""Up to so many times the occurrences of the first term, those of the second are all looked at."""
+"""The second term's occurrences are scanned in full if they are at most this many times the first term's."""
 
 
 class Stands(NamedTuple):
-    """Where terms stand, as `occurrences.Occurrences` has it: in texts, ascending, and at which positions of these."""
+    """Term occurrences as in `positions.Occurrences`: ascending text numbers, and the position in each text."""
 
     texts: Uints32
     positions: Uints16
 
 
 class Asked(NamedTuple):
-    """Of each term its occurrences [begins, ends) and its place in the phrase; the term with the fewest comes first."""
+    """A phrase query: each term's occurrence range [begins, ends) and its offset in the phrase, rarest term first."""
 
     begins: Ints64
     ends: Ints64
@@ -41,8 +41,10 @@ class Asked(NamedTuple):
 
 
 def texts_with_phrase_numpy(stands: Stands, asked: Asked, text_count: int) -> Uints8:
-    """The reference, whole lists at a time. Looked for is the leftmost of a choice: from it on every term has an
-    occurrence within `slop` positions."""
+    """NumPy fallback of `texts_with_phrase`.
+
+    It looks for the leftmost occurrence of a match: one from which every term occurs within `slop` positions.
+    """
     found = _shared(stands, asked, text_count)
     last = int(asked.places.max())
     width = max((int(positions.max()) for _, positions in found if len(positions)), default=0) + last + asked.slop + 1
@@ -64,7 +66,7 @@ def texts_with_phrase_numpy(stands: Stands, asked: Asked, text_count: int) -> Ui
 
 
 def _shared(stands: Stands, asked: Asked, text_count: int) -> list[tuple[npt.NDArray[Any], npt.NDArray[Any]]]:
-    """Of each term texts and positions, all that are in texts that have all terms, and few others."""
+    """Return each term's texts and positions, narrowed to roughly the texts that contain all terms."""
     found: list[tuple[npt.NDArray[Any], npt.NDArray[Any]]] = []
     for begin, end in zip(asked.begins.tolist(), asked.ends.tolist(), strict=True):
         held, positions = stands.texts[begin:end], stands.positions[begin:end]
@@ -76,8 +78,10 @@ def _shared(stands: Stands, asked: Asked, text_count: int) -> list[tuple[npt.NDA
 
 
 def _inside(held: npt.NDArray[Any], texts: npt.NDArray[Any], text_count: int) -> Ints64:
-    """The places in `held` of texts that are among the others, both ascending: by a mask of all texts, or by search
-    where the others are few."""
+    """Return the indexes of the entries of `held` that are in `texts`; both are ascending.
+
+    Uses a mask over all texts, or binary search if `texts` is small.
+    """
     if len(texts) * _SEARCH_COST > len(held):
         mask = np.zeros(text_count, np.bool_)
         mask[texts] = True
@@ -90,8 +94,7 @@ def _inside(held: npt.NDArray[Any], texts: npt.NDArray[Any], text_count: int) ->
 
 @part
 def _text_from(texts: Uints32, begin: int, end: int, text: int) -> int:
-    """The first place in [begin, end) whose text is not below `text`, or `end`: by strides, which grow where it is
-    far."""
+    """Gallop to the first index in [begin, end) whose text is >= `text`; return `end` if there is none."""
     low, stride = begin, STRIDE
     while low + stride < end and texts[low + stride] < text:
         low += stride
@@ -107,8 +110,10 @@ def _text_from(texts: Uints32, begin: int, end: int, text: int) -> int:
 
 @part
 def _stand_close(positions: Uints16, begins: Ints64, ends: Ints64, asked: Asked) -> bool:
-    """Whether a choice of the occurrences [begins, ends), all in one text, lies close enough. Positions ascend, so that
-    only the leftmost of a choice that does not has to move on; `begins` does."""
+    """Return whether the occurrences [begins, ends) in one text contain a match within the slop.
+
+    Positions ascend, so after a mismatch only the leftmost occurrence needs to advance. Modifies `begins`.
+    """
     while True:
         first, left = 0, np.int64(positions[begins[0]]) - asked.places[0]
         right = left
@@ -126,8 +131,10 @@ def _stand_close(positions: Uints16, begins: Ints64, ends: Ints64, asked: Asked)
 
 @part
 def _shared_places(texts: Uints32, asked: Asked, mask: Uints8) -> Ints64:
-    """Mark the texts of the first term by 1, and by 2 where the second one stands, too; returns where that begins in
-    each of the latter. Nothing is searched for, so that no look at memory waits for another."""
+    """Mark the first term's texts with 1, or 2 if they have the second term too; return where it starts in those.
+
+    There is no searching, so no memory access depends on another.
+    """
     for text in texts[asked.begins[0] : asked.ends[0]]:
         mask[text] = 1
     places, count = np.empty(asked.ends[0] - asked.begins[0], np.int64), 0
@@ -141,7 +148,7 @@ def _shared_places(texts: Uints32, asked: Asked, mask: Uints8) -> Ints64:
 
 @kernel(texts_with_phrase_numpy)
 def texts_with_phrase(stands: Stands, asked: Asked, text_count: int) -> Uints8:
-    """1 for each text that passes, else 0. Text by text of the first term, whose occurrences are the fewest."""
+    """Return 1 for each matching text and 0 otherwise, iterating over the texts of the rarest term."""
     mask = np.zeros(text_count, np.uint8)
     texts, stops, term_count = stands.texts, asked.ends, len(asked.begins)
     begins, ends = asked.begins.copy(), asked.begins.copy()

@@ -239,6 +239,6 @@ def test_words_are_found_by_a_tokenizer_of_another_server(client: MilvusClient, 
     (hits,) = client.search("words", ["WINE"], anns_field="words", limit=3, highlighter=how)
     marked = "<em>wine</em> and white <em>wine</em>"
     assert [(hit["id"], hit["highlight"]["text"]["fragments"]) for hit in hits] == [(3, [marked])]
-    with pytest.raises(MilvusException, match="says UNAVAILABLE: not now"):
+    with pytest.raises(MilvusException, match="returned UNAVAILABLE: not now"):
         client.insert("words", [{"id": 9, "text": "down"}, {"id": 10, "text": "well"}])
     assert client.query("words", "id > 8") == []

@@ -46,9 +46,9 @@ def test_it_is_an_analyzer_or_a_tokenizer_with_filters() -> None:
 @pytest.mark.parametrize(
     ("parameters", "message"),
     [
-        ({"type": "broken"}, "analyzer broken: 0 answers to 1 texts"),
+        ({"type": "broken"}, "analyzer broken: 0 results for 1 texts"),
         ({"type": "broken", "mode": "none"}, "analyzer broken: the text of a term is missing"),
-        ({"type": "broken", "mode": "outside"}, "analyzer broken: a term stands outside of its text"),
+        ({"type": "broken", "mode": "outside"}, "analyzer broken: a term's offsets lie outside its text"),
         ({"type": "missing"}, "analyzer missing: nowhere:Nothing cannot be loaded"),
     ],
 )

@@ -45,7 +45,7 @@ def test_another_server_finds_the_words(server: TokenizerServer) -> None:
 
 @pytest.mark.parametrize(
     ("text", "message"),
-    [("down", "says UNAVAILABLE: not now"), ("mad", "offsets lie outside its text")],
+    [("down", "returned UNAVAILABLE: not now"), ("mad", "offsets lie outside its text")],
 )
 def test_no_answer_is_no_empty_text(server: TokenizerServer, text: str, message: str) -> None:
     with pytest.raises(FunctionUnavailableError, match=message):

@@ -155,7 +155,7 @@ def test_an_unexpected_fault_of_a_write_over_rest_is_the_callers_alone() -> None
         url, body = f"{served.uri}/v2/vectordb/collections/drop", b'{"collectionName": "c"}'
         with pytest.raises(HTTPError) as raised:
             urlopen(Request(url, body, {"content-type": "application/json"}), timeout=10)
-        assert (raised.value.code, raised.value.read()) == (500, b"the server met an unexpected error\n")
+        assert (raised.value.code, raised.value.read()) == (500, b"the server encountered an unexpected error\n")
     assert [type(error) for error in served.reports] == [KeyError]
 
 

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from elanus.http.application import Site
 from elanus.http.limits import HttpLimits
@@ -51,6 +51,10 @@ class Server:
         self._listening.append(server)
         bound: int = server.sockets[0].getsockname()[1]
         return bound
+
+    async def listen_on(self, sock: Any) -> None:
+        """Accept connections on a socket that is already bound. `stop` closes it."""
+        self._listening.append(await self._host.loop.create_server(partial(self._connected, None), sock=sock))
 
     async def listen_at(self, path: str) -> None:
         """Take connections on a Unix socket. OSError."""

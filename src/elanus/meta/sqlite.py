@@ -18,6 +18,7 @@ import sqlite3
 import struct
 import zlib
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, InUseError, StorageError
@@ -79,13 +80,17 @@ class _Opened(NamedTuple):
     items: list[Item]
 
 
-async def open_sqlite(runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_MAX) -> LocalMetaStore:
+async def open_sqlite(
+    runtime: Runtime, path: str, bytes_max: int = STORE_BYTES_MAX, *, make_room: Callable[[], bool] = bool
+) -> LocalMetaStore:
     """Open or create the store at the absolute `path`, creating its directory. It never exceeds `bytes_max`.
 
+    `make_room` is called on a disk thread before each write, and returns whether the disk is nearly full.
     Raises InUseError if another process holds it, and CorruptedError if it is damaged or from a newer Elanus.
     """
+    await runtime.compute.run_io(make_room)
     opened = await runtime.compute.run_io(_open, runtime, path, bytes_max)
-    journal = SqliteJournal(runtime, path, opened)
+    journal = SqliteJournal(runtime, path, opened, make_room)
     return LocalMetaStore(runtime, State(opened.items, opened.revision + 1), journal)
 
 
@@ -96,7 +101,8 @@ class SqliteJournal:
     that write, which would be a use-after-free in sqlite.
     """
 
-    def __init__(self, runtime: Runtime, path: str, opened: _Opened) -> None:
+    def __init__(self, runtime: Runtime, path: str, opened: _Opened, make_room: Callable[[], bool] = bool) -> None:
+        self._make_room = make_room
         self._runtime = runtime
         self._path = path
         self._connection = opened.connection
@@ -139,6 +145,10 @@ class SqliteJournal:
 
     def _commit(self, rows: list[tuple[Any, ...]], gone: list[tuple[str]], head: tuple[int, int, int]) -> None:
         connection = self._connection
+        if self._make_room():
+            # After a checkpoint sqlite overwrites its journal instead of extending it. A failed one changes nothing.
+            with suppress(sqlite3.OperationalError):
+                connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
         connection.execute("BEGIN IMMEDIATE")
         try:
             connection.executemany(_UPSERT, rows)

@@ -11,7 +11,7 @@ import socket
 from base64 import b64encode
 from collections.abc import Callable
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import msgspec
@@ -20,6 +20,7 @@ from elanus.app.embedded import address
 from elanus.base.errors import PASSING, Action, ElanusError, UnavailableError
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
+from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
     KeptMoment,
     NewFile,
@@ -30,6 +31,7 @@ from elanus.nodes.protocols.backup import (
     RestoreRequest,
 )
 from elanus.nodes.protocols.codec import decode_error
+from elanus.nodes.protocols.health import CollectionCheck
 from elanus.wire.serving.backup_http import PREFIX, REFUSED
 
 T = TypeVar("T")
@@ -90,10 +92,11 @@ def _host_and_port(url: SplitResult) -> tuple[str, int]:
 class ServedBackups:
     """Implements `nodes.protocols.backup.Backups` over HTTP."""
 
-    def __init__(self, runtime: Runtime, place: str, token: str) -> None:
+    def __init__(self, runtime: Runtime, place: str, token: str, patience_s: float = PATIENCE_S) -> None:
         """`token` is `USER:PASSWORD`, or empty for a server without authentication."""
         self._runtime = runtime
         self._place = place
+        self._patience_s = patience_s
         self._connect = connector(place)
         self._idle: list[HTTPConnection] = []
         self._headers = {"content-type": "application/msgpack"}
@@ -130,12 +133,18 @@ class ServedBackups:
     async def finish_restore(self, request: Restoration) -> None:
         await self._call("finish_restore", request, type(None))
 
+    async def conditions(self) -> tuple[Condition, ...]:
+        return await self._call("conditions", None, tuple[Condition, ...])
+
+    async def check_collection(self, after_id: int) -> CollectionCheck | None:
+        return await self._call("check_collection", after_id, cast("type[CollectionCheck]", CollectionCheck | None))
+
     # --- calls ------------------------------------------------------------------------------------------------------
     async def _call(self, name: str, argument: Any, kind: type[T]) -> T:
         """Make a call, retrying transient errors. Raises UnavailableError if no server responds for `PATIENCE_S`."""
         clock, body = self._runtime.clock, msgspec.msgpack.encode(argument)
         pauses = Backoff(self._runtime.random, PAUSE_S, PAUSE_S_MAX)
-        end_s = clock.monotonic_s() + PATIENCE_S
+        end_s = clock.monotonic_s() + self._patience_s
         while True:
             try:
                 return msgspec.msgpack.decode(await self._runtime.compute.run_io(self._ask, name, body), type=kind)

@@ -145,6 +145,11 @@ class StorageSettings(Section, frozen=True, kw_only=True):
         int,
         Meta(ge=0, description="Writes are refused, retriably, while the disk has less room than this."),
     ] = 64 * MIB
+    scrub_interval_s: Annotated[
+        float,
+        Meta(ge=0, description="Pause between two background verifications of all loaded files. 0 turns them off."),
+    ] = 3600.0
+    scrub_bytes_per_s: Annotated[int, Meta(ge=1, description="Read rate of the background verification.")] = 8 * MIB
     places: Annotated[
         str,
         Meta(

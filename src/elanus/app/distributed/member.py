@@ -110,7 +110,7 @@ class ClusterProcess:
                 return {Query: self.query}
             case "data":
                 self.data = self._roles.data()
-                return {Data: self.data}
+                return {Data: self._roles.journaled(self.data)}
         cluster = self._context.settings.cluster
         patience_s = cluster.patience_s or cluster.lease_s + TAKE_OVER_S_MAX
         self.proxy = self._roles.proxy(self._active(patience_s), peers.streaming, patience_s)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import ssl
 from functools import partial
+from typing import cast
 
 import elanus
 from elanus.app.config.settings import ClusterSettings, Settings, SettingsError
@@ -29,7 +30,7 @@ from elanus.base.runtime.periodic import Loop, Pace
 from elanus.link.transport import Link, StreamTransport, Tls
 from elanus.meta.etcd_maintenance import EtcdUpkeep, keep_history, unsafe
 from elanus.meta.store import MetaStore
-from elanus.nodes.protocols.contracts import Process, ProcessStatus
+from elanus.nodes.protocols.contracts import Coordinator, Process, ProcessStatus
 from elanus.objects.cache import CacheLimits, open_cache
 from elanus.objects.store import ObjectStore
 from elanus.wire.serving.certificates import ends_ms
@@ -91,6 +92,7 @@ class Node:
             lambda: NO_LIMIT,
             serving_threads=host.serving_threads,
             building_threads=host.building_threads,
+            crash_directory=cluster.cache and f"{absolute(cluster.cache)}/jobs",
             while_leading=self._keep_history if is_etcd(cluster.meta) and cluster.meta_history_s else None,
         )
         transport = StreamTransport(
@@ -161,6 +163,15 @@ class Node:
     def warnings(self) -> tuple[str, ...]:
         """What its operator should see to, though it can serve."""
         return self._host.warnings()
+
+    async def degraded(self) -> list[str]:
+        """Return the cluster's conditions at a proxy or the active coordinator, and a streaming node's own."""
+        process = self.process
+        if process.proxy is not None and process.proxy.files is not None:
+            return await self._host.condition_lines(process.proxy.files)
+        if process.coordinator is not None and process.coordinator.is_started:
+            return await self._host.condition_lines(cast("Coordinator", process.coordinator))
+        return [] if process.streaming is None else await self._host.condition_lines(process.streaming)
 
     async def wait_failed(self) -> None:
         """Wait for a failure that ends the process, and raise it."""

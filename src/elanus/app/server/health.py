@@ -1,36 +1,61 @@
 """The metrics port: `/livez`, `/healthz` and `/metrics`.
 
-`/livez` shows that the event loop is running. `/healthz` shows that the server can serve, or returns 503 with the
-reason; either way it lists certificates that expire soon. `/metrics` is Prometheus text. Probes may arrive at any rate
-and touch no role's state.
+`/livez` is the liveness probe: it answers 200 as long as the event loop runs, also during a long WAL replay.
 
-The port is bound before the server starts, so that a port conflict is reported before anything else happens.
+`/healthz` is the readiness probe. It answers 503 with the reason while the server starts, leaves or cannot serve, and
+200 with `OK` otherwise. A server that serves only part of its data is degraded, not unready: each condition follows on
+a `degraded:` line. `warning:` lines name what needs attention later, such as a certificate that expires soon.
+
+The port is bound before the server starts, so that a port in use is refused before anything else happens.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Final
+
+import msgspec
 
 from elanus.base.errors import InUseError
+from elanus.base.limits import KIB
+from elanus.http.application import HttpRequest, HttpResponse, Site
+from elanus.http.limits import HttpLimits
+from elanus.http.server import Server
 
-LISTEN_BACKLOG = 128
+LISTEN_BACKLOG: Final = 128
+_LIMITS: Final = HttpLimits(request_bytes_max=64 * KIB)
+_STOP_GRACE_S: Final = 0.2
+_TEXT: Final = b"text/plain; charset=utf-8"
+_JSON: Final = b"application/json"
+_PROMETHEUS: Final = b"text/plain; version=0.0.4; charset=utf-8"
+
+
+async def not_degraded() -> Sequence[str]:
+    """Return no conditions."""
+    return ()
 
 
 @dataclass(frozen=True)
 class Probes:
-    """The server's callbacks for the metrics port."""
+    """What the port asks of the server."""
 
-    fault: Callable[[], str]  # why the server cannot serve, or empty
-    metrics: Callable[[], bytes]  # Prometheus text
-    warnings: Callable[[], Sequence[str]] = tuple  # non-fatal warnings for the operator
+    fault: Callable[[], str]
+    """Why the server is not ready; empty if it is."""
+    metrics: Callable[[], bytes]
+    warnings: Callable[[], Sequence[str]] = tuple
+    degraded: Callable[[], Awaitable[Sequence[str]]] = not_degraded
+
+
+STARTING: Final = Probes(
+    lambda: "starting", lambda: b"# HELP elanus_up 1 while the server can serve.\n# TYPE elanus_up gauge\nelanus_up 0\n"
+)
 
 
 def bind(host: str, port: int, setting: str) -> socket.socket:
-    """Return a socket listening on `host`:`port`. Raises InUseError, naming `setting`, if the port is taken."""
+    """Return a socket that listens on `host`:`port`. Raises InUseError, which names `setting`, if the port is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -45,86 +70,49 @@ def bind(host: str, port: int, setting: str) -> socket.socket:
 
 
 class HealthServer:
-    """Serves the probes on an already listening socket until stopped.
-
-    The HTTP libraries are imported on a thread when the first probe arrives, which waits in the socket's backlog. So an
-    unprobed server never loads them, and an early probe does not delay database calls.
-    """
+    """Serves the probes on a listening socket until it is stopped. `probes` may be replaced at any time."""
 
     def __init__(self, sock: socket.socket, probes: Probes) -> None:
         self.port: int = sock.getsockname()[1]
-        self._sock = sock
-        self._probes = probes
-        self._server: Any = None
-        self._starting: asyncio.Task[None] | None = None
-        asyncio.get_running_loop().add_reader(sock, self._begin)
+        self.probes = probes
+        site = Site(respond=lambda request: respond(self.probes, request))
+        self._server = Server(site, report=_report, limits=_LIMITS)
+        self._listening = asyncio.create_task(self._server.listen_on(sock), name="health")
 
     async def stop(self) -> None:
         """Close the port."""
-        if self._starting is None:
-            asyncio.get_running_loop().remove_reader(self._sock)
-            self._sock.close()
-            return
-        await self._starting
-        await self._server.shutdown(sockets=[self._sock])
-
-    def _begin(self) -> None:
-        loop = asyncio.get_running_loop()
-        loop.remove_reader(self._sock)
-        self._starting = loop.create_task(self._serve(), name="health")
-
-    async def _serve(self) -> None:
-        server = await asyncio.to_thread(http_server, self._probes)
-        # Not `Server.serve`, which takes over the process's signals and polls ten times a second.
-        await server.startup(sockets=[self._sock])
-        self._server = server
+        await self._listening
+        await self._server.stop(_STOP_GRACE_S)
 
 
-def http_server(probes: Probes) -> Any:
-    """Return a uvicorn server that is not yet started."""
-    import uvicorn
-
-    config = uvicorn.Config(
-        application(probes),
-        log_config=None,
-        date_header=False,
-        server_header=False,
-        access_log=False,
-        lifespan="off",
-        timeout_graceful_shutdown=1,
-        ws="none",
-    )
-    config.load()
-    server = uvicorn.Server(config)
-    server.lifespan = config.lifespan_class(config)
-    return server
+def _report(error: BaseException) -> None:
+    asyncio.get_running_loop().call_exception_handler({"message": "a health probe failed", "exception": error})
 
 
-def application(probes: Probes) -> Any:
-    """Return the port's ASGI application."""
-    from starlette.applications import Starlette
-    from starlette.requests import Request
-    from starlette.responses import JSONResponse, PlainTextResponse, Response
-    from starlette.routing import Route
+async def respond(probes: Probes, request: HttpRequest) -> HttpResponse:
+    """Answer one request to the port."""
+    path = request.target.partition("?")[0]
+    if path not in ("/livez", "/healthz", "/metrics"):
+        return _response(404, _TEXT, b"Not Found")
+    if request.method not in ("GET", "HEAD"):
+        return _response(405, _TEXT, b"Method Not Allowed")
+    if path == "/livez":
+        return _response(200, _TEXT, b"OK")
+    if path == "/metrics":
+        return _response(200, _PROMETHEUS, probes.metrics())
+    return await _readiness(probes, as_json=_JSON in dict(request.headers).get(b"accept", b""))
 
-    async def live(_: Request) -> Response:
-        return PlainTextResponse("OK")
 
-    async def health(request: Request) -> Response:
-        fault, warnings = probes.fault(), probes.warnings()
-        status = 503 if fault else 200
-        if "application/json" in request.headers.get("accept", ""):
-            told = {"warnings": [*warnings]} if warnings else {}
-            return JSONResponse({"state": fault or "OK", **told}, status)
-        return PlainTextResponse("\n".join((fault or "OK", *(f"warning: {one}" for one in warnings))), status)
+async def _readiness(probes: Probes, *, as_json: bool) -> HttpResponse:
+    fault, warnings = probes.fault(), probes.warnings()
+    degraded = () if fault else await probes.degraded()
+    status, state = (503, fault) if fault else (200, "OK")
+    if as_json:
+        details = {name: list(lines) for name, lines in (("degraded", degraded), ("warnings", warnings)) if lines}
+        return _response(status, _JSON, msgspec.json.encode({"state": state, **details}))
+    lines = (state, *(f"degraded: {one}" for one in degraded), *(f"warning: {one}" for one in warnings))
+    return _response(status, _TEXT, "\n".join(lines).encode())
 
-    async def metrics(_: Request) -> Response:
-        return Response(probes.metrics(), media_type="text/plain; version=0.0.4; charset=utf-8")
 
-    return Starlette(
-        routes=[
-            Route("/livez", live),
-            Route("/healthz", health),
-            Route("/metrics", metrics),
-        ]
-    )
+def _response(status: int, content_type: bytes, body: bytes) -> HttpResponse:
+    return HttpResponse(status, ((b"content-type", content_type),), body)

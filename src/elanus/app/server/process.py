@@ -15,7 +15,7 @@ from threadpoolctl import threadpool_limits
 from elanus.app.config.settings import Settings
 from elanus.app.server import certificate_expiry, log_format
 from elanus.app.server.metrics import ServerMetrics
-from elanus.base.errors import Action, ElanusError, InvariantError, if_possible
+from elanus.base.errors import ElanusError, if_possible
 from elanus.base.jit import Announcement
 from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.process.memory_budget import MemoryBudget
@@ -24,10 +24,22 @@ from elanus.base.runtime.core_reservation import LONG_WORK, SHORT_TURN_S, take_t
 from elanus.base.runtime.system import RealRuntime, available_cores, real_runtime
 from elanus.base.telemetry.events import Events, Level
 from elanus.base.telemetry.loop_lag import LoopWatch
+from elanus.base.telemetry.metrics import METRICS
 from elanus.index.scan.faiss_kernels import ask_for_no_signals, initialize_thread
 from elanus.model.skip_pandas import leave_pandas_out
+from elanus.nodes.protocols.health import ConditionSource
 
 HELD_TOLD_EVERY_S: Final = 60.0
+CONDITIONS_S_MAX: Final = 0.8
+"""Below the default timeout of a Kubernetes probe."""
+CONDITIONS_SHOWN_MAX: Final = 100
+TRACEBACK_FRAMES_MAX: Final = 30
+
+_CONTAINED: Final = METRICS.counter(
+    "elanus_contained_errors_total",
+    "Unexpected errors that ended only a request or other work.",
+    ("scope",),
+)
 
 
 class Host:
@@ -53,6 +65,7 @@ class Host:
         self.events = Events(self.runtime.clock.now_ms, level=level, sink=log_format.sink(settings.logging))
         self.metrics = ServerMetrics(lambda: self.fault())
         self.fault = self.failure
+        self._shows_names = not settings.access.enabled
         self._watch = LoopWatch(self._on_beat, self._on_held)
         self._told_s = float("inf")
         """When a blocked event loop was last logged; infinite during startup, to suppress the warning."""
@@ -115,21 +128,31 @@ class Host:
             self.events.warning("loop.held", held_ms=round(1000 * seconds), place=place)
 
     def on_failure(self, name: str, error: BaseException) -> None:
-        """Handle a crashed task by ending the process."""
-        self.events.error("task.failed", task=name, error=repr(error))
+        """End the process: a task died of an error that nothing contained, so its state cannot be trusted."""
+        self.events.error("task.failed", task=name, error=repr(error), traceback=_traceback(error))
         self.fail(error)
 
     def on_fault(self, name: str, error: BaseException) -> None:
-        """Log an unexpected error in isolated work; the process continues."""
-        frames = traceback.extract_tb(error.__traceback__)
-        place = f"{frames[-1].filename}:{frames[-1].lineno}" if frames else ""
-        self.events.error("work.failed", work=name, error=repr(error), place=place)
+        """Log and count an unexpected error that ended only the named job, shard or loop step."""
+        _CONTAINED.of("work").inc()
+        self.events.error("work.failed", work=name, error=repr(error), traceback=_traceback(error))
 
     def on_unexpected(self, error: BaseException) -> None:
-        """Log a call's unexpected error. A broken invariant or corruption ends the process."""
-        self.events.error("call.failed", error=repr(error))
-        if isinstance(error, InvariantError) or (isinstance(error, ElanusError) and error.action is Action.CORRUPTED):
-            self.fail(error)
+        """Log and count an unexpected error that ended only one request."""
+        _CONTAINED.of("request").inc()
+        self.events.error("call.failed", error=repr(error), traceback=_traceback(error))
+
+    async def condition_lines(self, source: ConditionSource) -> list[str]:
+        """Return the source's conditions for the health port.
+
+        That port asks for no credentials, so it identifies collections by id if access control is on.
+        """
+        try:
+            found = await self.runtime.tasks.timeout(CONDITIONS_S_MAX, source.conditions())
+        except (ElanusError, TimeoutError) as error:
+            return [f"the coordinator does not answer: {error}"]
+        lines = [one.line(with_name=self._shows_names) for one in found[:CONDITIONS_SHOWN_MAX]]
+        return lines + [f"and {len(found) - len(lines)} more"] * (len(found) > len(lines))
 
     def fail(self, error: BaseException) -> None:
         """End the process with this error, unless it is already failing."""
@@ -164,3 +187,7 @@ class Host:
         self.runtime.close()
         if self._failed.done():
             self._failed.exception()
+
+
+def _traceback(error: BaseException) -> str:
+    return "".join(traceback.format_exception(error, limit=-TRACEBACK_FRAMES_MAX))

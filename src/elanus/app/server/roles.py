@@ -27,7 +27,10 @@ from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.coordinator import Coordinator as CoordinatorRole
 from elanus.nodes.coordinator.election import Candidate, Lead, SoleLead
 from elanus.nodes.coordinator.jobs.scheduler import BackgroundLimits
+from elanus.nodes.coordinator.jobs.scrubber import ScrubLimits
 from elanus.nodes.coordinator.leader import Leader, LeaderLimits
+from elanus.nodes.crash_journal import CrashJournal
+from elanus.nodes.data.journaled import JournaledDataNode
 from elanus.nodes.data.node import DataNode
 from elanus.nodes.protocols.contracts import Coordinator, Data, ProxyCache, Query, Streaming
 from elanus.nodes.protocols.spill import Spills
@@ -61,6 +64,8 @@ class ProcessContext:
     serving_threads: int = 1
     building_threads: int = 1
     while_leading: Callable[[], Coroutine[Any, Any, None]] | None = None
+    crash_directory: str = ""
+    """A local directory that outlives the process, for the crash journals; empty if there is none."""
 
 
 class Border(Protocol):
@@ -136,7 +141,7 @@ class Roles:
     def query(self) -> QueryNode:
         """A query node."""
         context = self.context
-        return self.query_kind(
+        node = self.query_kind(
             context.runtime,
             context.objects,
             self.execution,
@@ -144,11 +149,21 @@ class Roles:
             interim_indexes=context.settings.index.interim_enabled,
             process_bytes_max=context.runtime.memory.limit_bytes,
         )
+        node.crashes = self._crash_journal("query")
+        return node
 
     def data(self) -> DataNode:
         """A data node."""
         context = self.context
         return self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
+
+    def journaled(self, node: DataNode) -> Data:
+        """Return the data node as the coordinator is to call it: with its jobs recorded in the crash journal."""
+        return JournaledDataNode(node, self._crash_journal("data"))
+
+    def _crash_journal(self, role: str) -> CrashJournal:
+        directory = self.context.crash_directory
+        return CrashJournal(self.context.runtime, directory and f"{directory}/{role}")
 
     def proxy(
         self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = PATIENCE_S
@@ -174,7 +189,8 @@ class Roles:
             merge_count_min=compaction.segment_count_min,
             deleted_ratio_min=compaction.deleted_ratio_min,
         )
-        limits = LeaderLimits(background, settings.log.pchannel_count, adopts, settings.quotas.limits().storage)
+        scrub = ScrubLimits(settings.storage.scrub_interval_s, settings.storage.scrub_bytes_per_s)
+        limits = LeaderLimits(background, settings.log.pchannel_count, adopts, settings.quotas.limits().storage, scrub)
         return CoordinatorRole(lambda lead: self.leader(lead, peers, limits))
 
     def leader(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:
@@ -201,7 +217,7 @@ class Roles:
         known_streaming = {node_id: border(streaming, Streaming)}
         known_query = {number: border(node, Query) for number, node in query.items()}
         known_proxies: dict[int, ProxyCache] = {}
-        peers = Peers(known_streaming, known_query, {node_id: border(data, Data)}, known_proxies)
+        peers = Peers(known_streaming, known_query, {node_id: border(self.journaled(data), Data)}, known_proxies)
         coordinator = self.coordinator(peers, adopts=False)
         known_coordinator = sole_coordinator(self.context.runtime.clock, border(coordinator, Coordinator))
         streaming.connect(known_coordinator, known_query)

@@ -22,10 +22,10 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, NoReturn, Protocol, TextIO
+from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 
 from elanus.app.config.settings import ServerSettings, Settings
-from elanus.app.server.health import HealthServer, Probes, bind
+from elanus.app.server.health import STARTING, HealthServer, Probes, bind, not_degraded
 from elanus.base.errors import Action, ElanusError, InUseError
 from elanus.base.loopback import is_loopback as is_loopback  # re-exported
 from elanus.objects.remote import StoreRefusesError
@@ -72,6 +72,15 @@ class Server(Protocol):
 
     async def stop(self, grace_s: float) -> None:
         """Reject new calls, wait up to `grace_s` for in-flight ones, and close everything."""
+        ...
+
+
+@runtime_checkable
+class Degradable(Protocol):
+    """A server that can be ready while it serves only part of its data."""
+
+    async def degraded(self) -> Sequence[str]:
+        """Return one line for each condition that degrades it."""
         ...
 
 
@@ -191,19 +200,17 @@ def leave(code: int) -> NoReturn:
 async def serve(start: Start, settings: Settings, companion: Companion) -> None:
     """Like `run`, on the current event loop."""
     asked = asyncio.Event()
-    with contextlib.ExitStack() as stack:
+    async with contextlib.AsyncExitStack() as stack:
         stack.callback(_watch_signals(asked))
         sock = _bind_metrics(settings)
-        server = None
-        try:
-            server = await _start_unless_asked(start, settings, asked)
-        finally:
-            if sock is not None and server is None:
-                sock.close()
+        health = None if sock is None else HealthServer(sock, STARTING)
+        if health is not None:
+            stack.push_async_callback(health.stop)
+        server = await _start_unless_asked(start, settings, asked)
         if server is None:
             return
         try:
-            await _serve_until(server, sock, companion, asked)
+            await _serve_until(server, health, companion, asked)
         finally:
             with _late_stop_cut(settings):
                 await server.stop(settings.server.stop_grace_s)
@@ -223,8 +230,10 @@ async def _start_unless_asked(start: Start, settings: Settings, asked: asyncio.E
     return None
 
 
-async def _serve_until(server: Server, sock: socket.socket | None, companion: Companion, asked: asyncio.Event) -> None:
-    health = HealthServer(sock, Probes(server.fault, server.metrics, server.warnings)) if sock is not None else None
+async def _serve_until(server: Server, health: HealthServer | None, companion: Companion, asked: asyncio.Event) -> None:
+    if health is not None:
+        degraded = server.degraded if isinstance(server, Degradable) else not_degraded
+        health.probes = Probes(server.fault, server.metrics, server.warnings, degraded)
     companion.ready(Running(server.address, health.port if health else -1))
     ends = [asyncio.create_task(end) for end in (asked.wait(), server.wait_failed(), companion.until())]
     try:
@@ -236,7 +245,7 @@ async def _serve_until(server: Server, sock: socket.socket | None, companion: Co
             end.cancel()
         await asyncio.gather(*ends, return_exceptions=True)
         if health is not None:
-            await health.stop()
+            health.probes = Probes(lambda: server.fault() or "stopping", server.metrics)
 
 
 def _bind_metrics(settings: Settings) -> socket.socket | None:

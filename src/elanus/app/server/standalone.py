@@ -15,10 +15,12 @@ from elanus.app.prefork.primary import HostedReadWorkers, Hosting
 from elanus.app.server.access import control_access
 from elanus.app.server.cluster_id import settle_cluster_id
 from elanus.app.server.data_directory import take_folder
+from elanus.app.server.disk_reserve import REFILL_S, DiskReserve
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_border
 from elanus.base.process.directory_lock import FolderLock
+from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.local import LocalMetaStore
 from elanus.meta.sqlite import open_sqlite
 from elanus.model.channel import pchannel_name
@@ -48,6 +50,7 @@ class Standalone:
         """Open the folder, recover, and serve; with `hosting`, beside mirrors. InUseError; CorruptedError naming the
         file; DiskFullError."""
         folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
+        DiskReserve(folder).make_room()
         lock = take_folder(folder)
         try:
             server = cls(settings, lock, hosting)
@@ -59,7 +62,10 @@ class Standalone:
 
     # --- building ---------------------------------------------------------------------------------------------------
     async def _open(self, folder: str) -> None:
-        self.meta: LocalMetaStore = await open_sqlite(self.runtime, f"{folder}/meta.db")
+        self._reserve = DiskReserve(folder)
+        self.meta: LocalMetaStore = await open_sqlite(
+            self.runtime, f"{folder}/meta.db", make_room=self._reserve.make_room
+        )
         self.objects: PosixObjectStore = await open_posix(
             self.runtime, f"{folder}/objects", partial(self._host.on_failure, "object store")
         )
@@ -74,7 +80,16 @@ class Standalone:
             roles.streaming_kind = OriginStreamingNode
         self.roles = roles.together(NODE_ID, border=border)
         self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
+        await self._refill_reserve()
+        Loop(self.runtime, "disk reserve", self._refill_reserve, Pace(REFILL_S)).start()
         await self._listen()
+
+    async def _refill_reserve(self) -> None:
+        await self.runtime.compute.run_io(self._reserve.refill)
+
+    def _before_log_write(self) -> None:
+        self._lock.check()
+        self._reserve.make_room()
 
     def _context(self, folder: str) -> ProcessContext:
         settings, runtime = self._settings, self.runtime
@@ -82,7 +97,7 @@ class Standalone:
             runtime,
             f"{folder}/wal",
             file_bytes_max=settings.log.file_bytes_max,
-            guard=self._lock.check,
+            guard=self._before_log_write,
             events=self.events,
         )
         return ProcessContext(
@@ -92,9 +107,10 @@ class Standalone:
             log,
             self.events,
             settings,
-            partial(runtime.files.free_bytes, folder),
+            lambda: runtime.files.free_bytes(folder) + self._reserve.held_bytes,
             serving_threads=self._host.serving_threads,
             building_threads=self._host.building_threads,
+            crash_directory=f"{folder}/jobs",
         )
 
     async def _listen(self) -> None:
@@ -129,6 +145,10 @@ class Standalone:
     def warnings(self) -> tuple[str, ...]:
         """What its operator should see to, though it can serve."""
         return self._host.warnings()
+
+    async def degraded(self) -> list[str]:
+        """Return one line for each collection that is loading or quarantined, and for refused writes."""
+        return await self._host.condition_lines(self.roles.known_coordinator)
 
     async def wait_failed(self) -> None:
         """Wait for a failure that ends the server, and raise it."""

@@ -18,6 +18,7 @@ from elanus.base.limits import MIB
 from elanus.meta.backup_manifest import Moment
 from elanus.model.segment import FileRef
 from elanus.nodes.protocols.call_traits import Effect, call, repeatable
+from elanus.nodes.protocols.health import StoreHealth
 
 KEPT_S: Final = 600.0
 PIECE_BYTES_MAX: Final = 32 * MIB
@@ -157,7 +158,7 @@ class BackupKeeping(Protocol):
         ...
 
 
-class Backups(BackupKeeping, Protocol):
+class Backups(BackupKeeping, StoreHealth, Protocol):
     """The complete backup API, as a proxy serves it."""
 
     @call(Effect.NOTHING)

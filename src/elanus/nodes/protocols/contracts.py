@@ -23,7 +23,6 @@ from elanus.access.restore import PolicyChange
 from elanus.meta.integrity import FileDamage
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
-from elanus.model.health import Condition
 from elanus.model.index import IndexDefinition, Warmup
 from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
 from elanus.model.requests import (
@@ -78,6 +77,7 @@ from elanus.model.ttl import Expiry
 from elanus.model.wal_records import Definition, ShardChange
 from elanus.nodes.protocols.backup import BackupKeeping, MomentSharing
 from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
+from elanus.nodes.protocols.health import ConditionSource, StoreHealth
 from elanus.nodes.protocols.imports import ImportJobs, ImportTasks
 from elanus.nodes.protocols.reads import SegmentRead, SegmentReading, ShardReading
 from elanus.nodes.protocols.schema import SchemaChanges
@@ -282,7 +282,7 @@ It exceeds the coordinator's failover time, and bounds how long a revocation may
 """
 
 
-class Coordinator(Definitions, BackupKeeping, Protocol):
+class Coordinator(Definitions, BackupKeeping, StoreHealth, Protocol):
     """The coordinator: runs DDL, allocates ids and timestamps, and decides which node serves what.
 
     One is active at a time; standbys reject every call.
@@ -326,11 +326,6 @@ class Coordinator(Definitions, BackupKeeping, Protocol):
 
         Raises QuarantinedError if the collection is quarantined afterwards.
         """
-        ...
-
-    @reads
-    async def conditions(self) -> tuple[Condition, ...]:
-        """Return what degrades the cluster: collections that are loading or quarantined, and refused writes."""
         ...
 
 
@@ -404,7 +399,7 @@ class ShardStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_sealing: bool = False
 
 
-class Streaming(MomentSharing, ShardReading, Protocol):
+class Streaming(MomentSharing, ShardReading, ConditionSource, Protocol):
     """A streaming node.
 
     It is the only writer of the WALs of the pchannels that it owns. It is also their shards' delegator: reads of a
@@ -465,11 +460,6 @@ class Streaming(MomentSharing, ShardReading, Protocol):
     @reads
     async def shortage(self) -> str:
         """Return the client-facing reason why the node rejects writes now, or an empty string."""
-        ...
-
-    @reads
-    async def conditions(self) -> tuple[Condition, ...]:
-        """Return what degrades this node: quarantined shards, and refused writes."""
         ...
 
     @reads

@@ -6,6 +6,7 @@ from typing import Final
 
 from elanus.base.runtime.interfaces import Runtime
 from elanus.model.errors import BadParameterError
+from elanus.model.health import Condition
 from elanus.nodes.protocols.backup import (
     PIECE_BYTES_MAX,
     KeptMoment,
@@ -17,6 +18,7 @@ from elanus.nodes.protocols.backup import (
     RestoreRequest,
 )
 from elanus.nodes.protocols.contracts import Coordinator
+from elanus.nodes.protocols.health import CollectionCheck
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
 from elanus.objects.store import ObjectNotFoundError, ObjectStore, is_key, size_of
@@ -53,6 +55,12 @@ class StoredFiles:
 
     async def finish_restore(self, request: Restoration) -> None:
         await self._coordinator.finish_restore(request)
+
+    async def conditions(self) -> tuple[Condition, ...]:
+        return await self._coordinator.conditions()
+
+    async def check_collection(self, after_id: int) -> CollectionCheck | None:
+        return await self._coordinator.check_collection(after_id)
 
     # --- files ------------------------------------------------------------------------------------------------------
     async def read_piece(self, request: PieceRequest) -> bytes:

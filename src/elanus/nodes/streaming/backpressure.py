@@ -15,6 +15,8 @@ from elanus.nodes.streaming.shard import Shard
 
 SLOWEST_BYTES_S: Final = 4 * MIB
 """The write rate of a channel just before its writes are queued for lack of memory."""
+DELETE_FREE_BYTES_MIN: Final = 1 * MIB
+"""Deletes are a way out of a full disk, so they are accepted down to this. The rest is for drops and restarts."""
 
 
 class Backpressure:
@@ -40,19 +42,20 @@ class Backpressure:
     def _is_memory_full(self) -> bool:
         return self._budget.used_share() > self._limits.memory_share_max and self._limits.memory_share_max < 1.0
 
-    def check(self, shard: Shard) -> None:
+    def check(self, shard: Shard, *, is_delete: bool = False) -> None:
         """Raise OverloadedError if the shard has too much growing data, or DiskFullError if the disk is nearly full."""
         if shard.growing_bytes > self._limits.growing_bytes_stop:
             raise OverloadedError(f"{shard.vchannel} holds too much growing data; it is being sealed")
-        if error := self._disk_shortage():
+        if error := self._disk_shortage(is_delete=is_delete):
             raise error
 
     def shortage(self) -> ElanusError | None:
-        """Return the error that every write is refused with now, if any."""
+        """Return the error that inserts are refused with now, if any."""
         return self._budget.refusal() if self._is_memory_full() else self._disk_shortage()
 
-    def _disk_shortage(self) -> DiskFullError | None:
-        if self._storage.free_bytes() < self._limits.free_bytes_min:
+    def _disk_shortage(self, *, is_delete: bool = False) -> DiskFullError | None:
+        needed = self._limits.free_bytes_min
+        if self._storage.free_bytes() < (min(needed, DELETE_FREE_BYTES_MIN) if is_delete else needed):
             return DiskFullError("disk limit exceeded: too little room is left for writes")
         return None
 

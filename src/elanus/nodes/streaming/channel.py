@@ -111,7 +111,7 @@ class _Pending:
 class WriteAdmission(Protocol):
     """The part of `backpressure.Backpressure` that a channel uses."""
 
-    def check(self, shard: Shard) -> None:
+    def check(self, shard: Shard, *, is_delete: bool = False) -> None:
         """Reject a write, before it is timestamped, if there is no room for it."""
         ...
 
@@ -412,7 +412,7 @@ class Channel:
 
     def _check_write(self, write: ShardWrite) -> None:
         shard = self.shard(write.vchannel)
-        self._node.backpressure.check(shard)
+        self._node.backpressure.check(shard, is_delete=write.batch is None and write.delete_keys is not None)
         if write.schema_version > shard.schema.version:
             raise UnavailableError(f"{write.vchannel} does not know schema version {write.schema_version} yet")
         is_planned = write.guard_timestamp is not None and write.batch is not None

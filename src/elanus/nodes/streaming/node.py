@@ -19,7 +19,7 @@ then dropped and reloaded. An owner that learns that a higher term has opened dr
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 import msgspec
@@ -107,6 +107,8 @@ class StreamingNode:
         self._truncator = WalTruncator(storage, log, events)
         self._dropped = DroppedShards(storage, self._channels, self._truncator)
         self._terms = HighestTerm()
+        self.host_conditions: Callable[[], Iterable[Condition]] = tuple
+        """What the process knows about the node's local storage; reported with the node's own conditions."""
         self._interims = InterimBuilds(storage.runtime, events, enabled=limits.interim_indexes)
 
     def connect(self, coordinator: Coordinator, nodes: Mapping[int, Query]) -> None:
@@ -425,6 +427,7 @@ class StreamingNode:
             for vchannel, shard in owned.channel.shards.items()
             if shard.quarantine and not shard.dropped
         ]
+        found += self.host_conditions()
         shortage = await self.shortage()
         return (*found, Condition(ConditionKind.WRITES_REFUSED, shortage)) if shortage else tuple(found)
 

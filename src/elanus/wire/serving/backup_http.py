@@ -44,6 +44,8 @@ PATHS: Final[Mapping[str, _Path]] = {
     "keep_moment": _Path(_BACKUP, int),
     "end_moment": _Path(_BACKUP, int),
     "read_piece": _Path(_BACKUP, PieceRequest),
+    "conditions": _Path(_BACKUP, None),
+    "check_collection": _Path(_BACKUP, int),
     "begin_restore": _Path(_RESTORE, RestoreRequest),
     "keep_restore": _Path(_RESTORE, int),
     "end_restore": _Path(_RESTORE, int),

@@ -10,8 +10,11 @@ from msgspec.structs import replace
 
 from elanus.base.errors import ElanusError
 from elanus.meta.integrity import FileDamage
+from elanus.meta.records import Collection, CollectionState
 from elanus.model.health import Condition, ConditionKind
+from elanus.model.segment import FileRef
 from elanus.nodes.coordinator.api.base import Service
+from elanus.nodes.protocols.health import CollectionCheck
 
 ASK_S_MAX: Final = 0.5
 """A streaming node that takes longer to report its conditions is left out; its own health port shows them."""
@@ -26,6 +29,34 @@ class Health(Service):
         found = await quarantine.investigate(collection_id, message)
         quarantine.check(collection_id)
         return tuple(found)
+
+    async def check_collection(self, after_id: int) -> CollectionCheck | None:
+        leader = self.leader
+        later = [
+            one.record
+            for collection_id, one in leader.catalog.collections.items()
+            if collection_id > after_id and one.record.state is CollectionState.CREATED
+        ]
+        if not later:
+            return None
+        collection = min(later, key=lambda one: one.collection_id)
+        sizes: list[int] = []
+
+        def count(file: FileRef) -> bool:
+            sizes.append(file.size_bytes)
+            return True
+
+        damage = await leader.quarantine.verify(collection.collection_id, count)
+        if damage:
+            await leader.reconcile(collection.collection_id)  # No read after the reply uses a damaged file.
+        return CollectionCheck(
+            collection_id=collection.collection_id,
+            name=self._name(collection),
+            file_count=len(sizes),
+            size_bytes=sum(sizes),
+            damage=tuple(damage),
+            remaining_count=len(later) - 1,
+        )
 
     async def conditions(self) -> tuple[Condition, ...]:
         of_nodes = await asyncio.gather(*(self._of_node(node_id) for node_id in self.leader.peers.streaming))
@@ -55,9 +86,9 @@ class Health(Service):
             return ()
 
     def _named(self, condition: Condition) -> Condition:
-        catalog = self.leader.catalog
-        stored = catalog.collections.get(condition.collection_id)
-        if stored is None:
-            return condition
-        databases = {one.record.database_id: name for name, one in catalog.databases.items()}
-        return replace(condition, collection=f"{databases.get(stored.record.database_id, '')}.{stored.record.name}")
+        stored = self.leader.catalog.collections.get(condition.collection_id)
+        return condition if stored is None else replace(condition, collection=self._name(stored.record))
+
+    def _name(self, collection: Collection) -> str:
+        databases = {one.record.database_id: name for name, one in self.leader.catalog.databases.items()}
+        return f"{databases.get(collection.database_id, '')}.{collection.name}"

@@ -1,0 +1,61 @@
+"""The disk reserve: space that a standalone server sets aside, so that it can still start, drop and delete when
+something else has filled the disk.
+
+The reserve is a few files in `reserve/`. Before each write to the WAL or the metadata store, one of them is deleted if
+the disk is nearly full. Nothing else takes from the reserve, so that flushes and compactions cannot use it up. It is
+restored once there is space again.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from elanus.base.limits import KIB
+
+DIRECTORY: Final = "reserve"
+SLICE_BYTES: Final = 256 * KIB
+SLICE_COUNT: Final = 8
+REFILL_FREE_BYTES_MIN: Final = 4 * SLICE_COUNT * SLICE_BYTES
+REFILL_S: Final = 30.0
+
+
+class DiskReserve:
+    """The reserve of one data directory. Any thread may call it."""
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+        self._slices = [Path(folder, DIRECTORY, str(number)) for number in range(SLICE_COUNT)]
+        self.held_bytes = sum(SLICE_BYTES for path in self._slices if path.exists())
+
+    def make_room(self) -> bool:
+        """Release a slice if the disk is nearly full. Return whether it is, or was recently."""
+        free_bytes = self._free_bytes()
+        if free_bytes < SLICE_BYTES // 2:
+            for path in self._slices:
+                with suppress(OSError):
+                    path.unlink()
+                    self.held_bytes -= SLICE_BYTES
+                    break
+        return free_bytes < REFILL_FREE_BYTES_MIN
+
+    def refill(self) -> None:
+        """Create the missing slices if the disk has ample space. A failure leaves the reserve smaller."""
+        if self.held_bytes == SLICE_COUNT * SLICE_BYTES or self._free_bytes() < REFILL_FREE_BYTES_MIN:
+            return
+        with suppress(OSError):
+            self._slices[0].parent.mkdir(exist_ok=True)
+            for path in self._slices:
+                if not path.exists():
+                    path.write_bytes(os.urandom(SLICE_BYTES))  # Some file systems compress zeros away.
+                    self.held_bytes += SLICE_BYTES
+
+    def _free_bytes(self) -> float:
+        try:
+            usage = shutil.disk_usage(self._folder)
+        except OSError:
+            return float("inf")
+        return usage.free if usage.total else float("inf")  # Some network shares report no size.

@@ -1,0 +1,51 @@
+"""A data node whose jobs are recorded in the crash journal, so that a job that killed the process twice fails."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from elanus.index.errors import IndexBuildError
+from elanus.model.imports import ImportedSegment, ImportSurvey, ImportTask
+from elanus.model.segment import IndexFile, SegmentEntry
+from elanus.nodes.crash_journal import CrashJournal, JobCrashedError
+from elanus.nodes.protocols.contracts import BuildTask, CompactTask, Data
+
+
+class JournaledDataNode:
+    """Implements `contracts.Data` on top of another data node."""
+
+    def __init__(self, node: Data, crashes: CrashJournal) -> None:
+        self._node = node
+        self._crashes = crashes
+
+    async def build(self, task: BuildTask) -> IndexFile:
+        subject = f"the build of index {task.definition.index_id} on segment {task.entry.segment_id}"
+        try:
+            async with self._crashes.running((subject,), "drop the index and create it to try again"):
+                return await self._node.build(task)
+        except JobCrashedError as error:
+            raise IndexBuildError(error.message) from error
+
+    async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
+        # Counted by input, since the next plan may combine the same segment with others.
+        async with self._crashes.running([f"a compaction of segment {one}" for one in task.inputs]):
+            return await self._node.compact(task)
+
+    async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey:
+        async with self._importing(f"the survey of {', '.join(files)}"):
+            return await self._node.survey_files(files)
+
+    async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]:
+        async with self._importing(f"the import of {', '.join(task.files)}"):
+            return await self._node.import_files(task)
+
+    @asynccontextmanager
+    async def _importing(self, subject: str) -> AsyncIterator[None]:
+        try:
+            async with self._crashes.running((subject,), "check the files and start a new import"):
+                yield
+        except JobCrashedError:
+            # The job's record keeps the failure. A new job may name corrected files of the same names.
+            self._crashes.forget((subject,))
+            raise

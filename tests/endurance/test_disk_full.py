@@ -201,7 +201,7 @@ def starts_full(play: Play) -> bool:
     try:
         play.restart()
     except StartRefusedError as error:
-        assert "disk is full" in error.args[1] or "no room" in error.args[1], error
+        assert "disk is full" in error.args[1] or "no space left" in error.args[1], error
         return False
     play.check()
     return True

@@ -1,9 +1,9 @@
-"""What happened, noted where it happens: the records of a log and the objects of a store, over all lives of a world.
+"""Records of all log entries and objects ever written, across all restarts of a test server.
 
-`LogHistory` holds every record that was durable: acknowledged by an append, or read by an opener or a follower. A
-position that shows another content than before raises at once, and so does a replay that lacks a record, or a record
-that is acknowledged after a successor has replayed the log without it. `ObjectHistory` raises when a path gets a second
-content. Both are the truth that `testing.invariants` compares a running world with.
+`LogHistory` holds every record that was durable: acknowledged by an append, or read during recovery or by a follower.
+It raises immediately if a position's content changes, if a replay misses a record, or if a record is acknowledged after
+a successor has replayed the log without it. `ObjectHistory` raises if a key is written with different content. Together
+they are the ground truth against which `testing.invariants` checks a running system.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class BrokenPromise(AssertionError):
-    """A store did what its port says it never does."""
+    """A store violated a guarantee of its interface."""
 
 
 class LogHistory:
@@ -31,25 +31,25 @@ class LogHistory:
     def __init__(self) -> None:
         self.records: dict[str, dict[Position, bytes]] = {}
         self.replayed: dict[str, int] = {}
-        """The highest term whose owner has replayed the pchannel's log to its end."""
+        """The highest term whose owner has replayed the pchannel's log to the end."""
         self._order: dict[str, list[Position]] = {}
 
     def positions(self, pchannel: str) -> list[Position]:
-        """All positions ever durable, in log order."""
+        """Return all positions that were ever durable, in log order."""
         return self._order.setdefault(pchannel, [])
 
     def note(self, pchannel: str, position: Position, data: bytes) -> None:
-        """A record is durable."""
+        """Record a durable log record."""
         known = self.records.setdefault(pchannel, {})
         if known.setdefault(position, data) != data:
-            raise BrokenPromise(f"T3: {pchannel} {position} has two contents")
+            raise BrokenPromise(f"T3: {pchannel} {position} was seen with two different contents")
         order = self.positions(pchannel)
         at = bisect_right(order, position)
         if at == 0 or order[at - 1] != position:
             insort(order, position)
 
     def forget_moved(self) -> None:
-        """The log was moved, which gives its records new positions: the last of each counts."""
+        """Keep only the latest position of each record, after a log migration has assigned new ones."""
         for pchannel, known in self.records.items():
             places = {known[position]: position for position in self.positions(pchannel)}
             self.records[pchannel] = {position: data for data, position in places.items()}
@@ -57,7 +57,7 @@ class LogHistory:
 
 
 class _RecordingWriter:
-    """A writer whose acknowledged records are noted."""
+    """A log writer that adds acknowledged records to the history."""
 
     def __init__(self, writer: LogWriter, pchannel: str, history: LogHistory) -> None:
         self._writer = writer
@@ -75,14 +75,14 @@ class _RecordingWriter:
         successor = self._history.replayed.get(self._pchannel, 0)
         if first.term < successor and first not in self._history.records.get(self._pchannel, ()):
             raise BrokenPromise(
-                f"T3: {self._pchannel} {first} is acknowledged, and term {successor} has not replayed it"
+                f"T3: {self._pchannel} {first} was acknowledged after term {successor} replayed the log without it"
             )
         for offset, record in enumerate(records):
             self._history.note(self._pchannel, first._replace(offset=offset), bytes(memoryview(record)))
         return first
 
     def stored_at(self, position: Position) -> StoredAt | None:
-        """As the writer itself, where it says so."""
+        """Delegate to the wrapped writer if it is a `PlacingWriter`."""
         return self._writer.stored_at(position) if isinstance(self._writer, PlacingWriter) else None
 
     async def close(self) -> None:
@@ -90,7 +90,7 @@ class _RecordingWriter:
 
 
 class _RecordingFollower:
-    """A follower that notes what it read: every later owner replays it, or has it from here."""
+    """A follower that records what it reads; every later owner must replay those records or already have them."""
 
     def __init__(self, follower: Follower, pchannel: str, history: LogHistory) -> None:
         self._follower = follower
@@ -111,7 +111,7 @@ class _RecordingFollower:
 
 
 class RecordingLog:
-    """`log.Log` that notes what is durable."""
+    """A `log.Log` that adds durable records to the history."""
 
     def __init__(self, log: Log, history: LogHistory) -> None:
         self._log = log
@@ -125,14 +125,14 @@ class RecordingLog:
 
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
         term = self._terms.get(pchannel, 0)
-        # Whoever was superseded while it opened the log does not see what its successor wrote.
+        # An owner that was superseded while opening the log does not see its successor's records.
         known = [one for one in self._history.positions(pchannel) if one.term <= term]
         seen = []
         async for position, data in self._log.read(pchannel, after):
             seen.append(position)
             self._history.note(pchannel, position, bytes(data))
             yield position, data
-        # What a predecessor has acknowledged meanwhile lies before this term, too.
+        # Records that a predecessor acknowledged in the meantime also precede this term.
         known += [one for one in self._history.positions(pchannel) if one.term < term]
         missing = {one for one in known if one > after} - set(seen)
         if missing:
@@ -140,12 +140,12 @@ class RecordingLog:
         self._history.replayed[pchannel] = max(self._history.replayed.get(pchannel, 0), term)
 
     async def extent(self, pchannel: str) -> Extent:
-        """As the log itself, where it can be shared."""
+        """Delegate to the wrapped `SharedLog`."""
         assert isinstance(self._log, SharedLog)
         return await self._log.extent(pchannel)
 
     def follow(self, pchannel: str, after: Position) -> Follower:
-        """As the log itself, where it can be shared."""
+        """Delegate to the wrapped `SharedLog`, recording what the follower reads."""
         assert isinstance(self._log, SharedLog)
         return _RecordingFollower(self._log.follow(pchannel, after), pchannel, self._history)
 
@@ -154,23 +154,23 @@ class RecordingLog:
 
 
 class ObjectHistory:
-    """Contents of all objects ever put: key to CRC-32 and size."""
+    """The CRC-32 and size of every object ever written, by key."""
 
     def __init__(self) -> None:
         self.contents: dict[str, tuple[int, int]] = {}
         self.deleted: set[str] = set()
 
     def note(self, key: str, data: Content) -> None:
-        """An object is about to be put."""
+        """Record an object that is about to be written."""
         state = size = 0
         for view in buffers(data):
             state, size = zlib.crc32(view, state), size + view.nbytes
         if self.contents.setdefault(key, (state, size)) != (state, size):
-            raise BrokenPromise(f"T9: {key} gets a second content")
+            raise BrokenPromise(f"T9: {key} is written again with different content")
 
 
 class RecordingObjects:
-    """`store.ObjectStore` that notes what is put and deleted."""
+    """A `store.ObjectStore` that records puts and deletes."""
 
     def __init__(self, store: ObjectStore, history: ObjectHistory) -> None:
         self._store = store

@@ -1,11 +1,12 @@
-"""The promises T1 to T10 (docs/durability.md) as checks over a running `World`.
+"""The guarantees T1 to T10 (docs/durability.md) as checks on a running `World`.
 
-The truth is the log's history: every record that was ever durable, decoded row by row without any help from the code
-under test but the record codec. Against it stand: the committed manifests (the newest of each shard and the one before)
-with the files they name, what is left of the log, and what the owner, the query nodes and the proxy's peers answer.
+The ground truth is the log history: every record that was ever durable, decoded row by row using none of the code under
+test except the record codec. It is compared with the committed manifests (the latest two of each shard) and their
+files, with the remaining log, and with the answers of the shard owner, the query nodes and the proxy's peers.
 
-`check_all` is meant for the end of a test, when no client writes; background work may be under way. A broken invariant
-raises `Violation`, whose text starts with its number. These are dumb twins: they loop over rows, for small worlds.
+Call `check_all` at the end of a test, when no client is writing; background work may still be running. A broken
+invariant raises `Violation` with a message that starts with its number. These are naive reference implementations that
+loop over rows, so they only suit small data sets.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class Violation(BrokenPromise):
 
 
 class RowVersion(NamedTuple):
-    """A row as one record wrote it."""
+    """A version of a row, as written by one record."""
 
     key: Any
     timestamp: int
@@ -78,21 +79,21 @@ class RowVersion(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """A delete of one key, in one partition or in all (0)."""
+    """A delete of one key, in one partition or in all partitions (0)."""
 
     key: Any
     timestamp: int
     partition_id: int
 
     def hides(self, row: RowVersion, at: int) -> bool:
-        """The one rule."""
+        """Return whether this delete hides `row` from a read at timestamp `at`."""
         covers = self.partition_id in (0, row.partition_id)
         return covers and self.key == row.key and row.timestamp < self.timestamp <= at
 
 
 @dataclass(slots=True)
 class ShardTruth:
-    """All that a shard's log ever said, in its order."""
+    """The full history of a shard's log, in log order."""
 
     rows: list[tuple[Position, RowVersion]] = field(default_factory=list)
     deletes: list[tuple[Position, Delete]] = field(default_factory=list)
@@ -101,11 +102,11 @@ class ShardTruth:
     positions: list[Position] = field(default_factory=list)
     timestamps: list[int] = field(default_factory=list)
     ends_us: dict[RowVersion, int] = field(default_factory=dict)
-    """When rows are gone by a time of their own."""
+    """The expiry times of rows that have a per-row TTL."""
     _alive: dict[tuple[int, tuple[int, ...] | None], Counter[RowVersion]] = field(default_factory=dict)
 
     def change(self, change: ShardChange) -> None:
-        """What a DDL record says about partitions."""
+        """Apply the partition changes of a DDL record."""
         named = set(change.partition_ids)
         match change.kind:
             case ChangeKind.CREATE | ChangeKind.CREATE_PARTITION:
@@ -118,13 +119,15 @@ class ShardTruth:
                 self.partitions = named
 
     def after(self, position: Position) -> tuple[list[RowVersion], list[Delete]]:
-        """What a replay above `position` brings."""
+        """Return the rows and deletes that a replay after `position` yields."""
         rows = [row for at, row in self.rows if at > position]
         return rows, [delete for at, delete in self.deletes if at > position]
 
     def alive(self, at: int, partition_ids: tuple[int, ...] | None = None) -> Counter[RowVersion]:
-        """The rows that a read at `at` must see; asked about the same moments again and again, when nothing is added
-        any more."""
+        """Return the rows that a read at `at` must see.
+
+        Results are cached, so call it only once the history is complete.
+        """
         known = self._alive.get((at, partition_ids))
         if known is None:
             known = self._alive[at, partition_ids] = self._alive_at(at, partition_ids)
@@ -137,20 +140,20 @@ class ShardTruth:
         return visible(rows, [delete for _, delete in self.deletes], at)
 
     def living(self, rows: Counter[RowVersion], at_us: int) -> Counter[RowVersion]:
-        """Those whose own time has not come by then."""
+        """Return the rows that have not expired at `at_us`."""
         if not self.ends_us:
             return rows
         return Counter({row: count for row, count in rows.items() if self.ends_us.get(row, at_us + 1) > at_us})
 
     def moments(self, from_: int) -> list[int]:
-        """Timestamps worth reading at, none below `from_`: around records, spread over the history."""
+        """Return sample read timestamps from `from_` on, next to records and spread over the history."""
         around = sorted({at for one in self.timestamps for at in (one - 1, one) if at >= from_})
         step = max(1, len(around) // TIMESTAMPS_TRIED_MAX)
         return [*around[::step], *around[-1:]]
 
 
 def visible(rows: Iterable[RowVersion], deletes: Iterable[Delete], at: int) -> Counter[RowVersion]:
-    """Rows of a read at `at`: by the rule, the newest delete that the read sees says whether any hides a row."""
+    """Return the rows visible at `at`. Only the newest visible delete of each key and scope matters."""
     newest: dict[tuple[Any, int], int] = {}
     for key, timestamp, scope in deletes:
         if newest.get((key, scope), 0) < timestamp <= at:
@@ -168,7 +171,7 @@ def _values(column: Column) -> list[Any]:
 
 
 def truths(history: LogHistory, collections: Iterable[Collection] = ()) -> dict[str, ShardTruth]:
-    """The truth of every shard; T2 on the way. `collections` tell which rows have a time of their own."""
+    """Return the history of every shard, checking T2. `collections` determine which rows have a per-row TTL."""
     found: dict[str, ShardTruth] = {}
     primaries: dict[str, int] = {}
     expiring = {
@@ -208,9 +211,9 @@ def _add_write(truth: ShardTruth, position: Position, record: WriteRecord, prima
             truth.ends_us |= {row: end_us for row, end_us in ends_us if end_us is not None}
 
 
-# --- what files say -------------------------------------------------------------------------------------------------
+# --- file contents --------------------------------------------------------------------------------------------------
 class SealedRow(NamedTuple):
-    """A row in a segment file, with its mark (TIMESTAMP_MAX: none)."""
+    """A row in a segment file with its delete timestamp (`TIMESTAMP_MAX` if not deleted)."""
 
     row: RowVersion
     deleted_at: int
@@ -225,7 +228,7 @@ async def _sealed_rows(world: World, entry: SegmentEntry, schema: CollectionSche
     if keys != sorted(keys, key=lambda key: key.encode() if isinstance(key, str) else key):
         raise Violation(f"segment {entry.segment_id} is not sorted by key")
     if (min(stamps), max(stamps)) != (entry.timestamp_min, entry.timestamp_max):
-        raise Violation(f"segment {entry.segment_id}: the manifest gives other timestamps than the file")
+        raise Violation(f"segment {entry.segment_id}: the timestamp range in the manifest does not match the file")
     for file in entry.indexes:
         await map_verified(process.runtime, process.objects, file.file)
     return [
@@ -235,7 +238,7 @@ async def _sealed_rows(world: World, entry: SegmentEntry, schema: CollectionSche
 
 
 async def _file_deletes(world: World, manifest: Manifest, after: Position) -> list[Delete]:
-    """Deletes of the manifest that a segment folded through `after` still needs."""
+    """Return the manifest's deletes that still apply to a segment whose deletes are merged through `after`."""
     found = []
     for file in manifest.deletes:
         if file.through > after:
@@ -247,7 +250,7 @@ async def _file_deletes(world: World, manifest: Manifest, after: Position) -> li
 
 
 class Contents(NamedTuple):
-    """A manifest with what its files hold: each segment's rows, and the deletes that the segment has yet to apply."""
+    """A manifest with its file contents: each segment's rows and pending deletes."""
 
     manifest: Manifest
     segments: list[tuple[SegmentEntry, list[SealedRow], list[Delete]]]
@@ -262,7 +265,7 @@ async def _contents(world: World, manifest: Manifest, schema: CollectionSchema) 
 
 
 def _replayed(contents: Contents, truth: ShardTruth, at: int) -> Counter[RowVersion]:
-    """What an owner that starts from this manifest and the log after it would answer at `at`."""
+    """Return the rows at `at` for an owner that recovers from this manifest and the log after it."""
     rows, deletes = truth.after(contents.manifest.flushed_through)
     answer = visible((row for row in rows if row.partition_id not in truth.dropped_partitions), deletes, at)
     for _, sealed, pending in contents.segments:
@@ -272,9 +275,9 @@ def _replayed(contents: Contents, truth: ShardTruth, at: int) -> Counter[RowVers
     return Counter({row: count for row, count in answer.items() if row.partition_id not in dropped})
 
 
-# --- the checks -----------------------------------------------------------------------------------------------------
+# --- checks ---------------------------------------------------------------------------------------------------------
 async def check_all(world: World, *, comes_to_rest: bool = True) -> None:
-    """Every invariant over every shard, if the world is running; with `comes_to_rest` nothing may be left undone."""
+    """Check every invariant on every shard, if the server is running. With `comes_to_rest`, no work may be pending."""
     if not world.running:
         return
     collections = [stored.record for stored in await fetch_all(world.meta, Collection, COLLECTIONS)]
@@ -295,22 +298,22 @@ async def check_all(world: World, *, comes_to_rest: bool = True) -> None:
 
 
 async def check_quiet(world: World) -> None:
-    """T8: no intent is left over, and no error was met."""
+    """Check T8: no intent is left unfinished."""
     intents = await world.meta.range(INTENTS)
     if intents:
         raise Violation(f"T8: intents are left: {[item.key for item in intents]}")
 
 
 async def check_shard(world: World, collection: Collection, vchannel: str, truth: ShardTruth) -> None:
-    """T4, T5, T7 and T9 of the committed manifests of one shard."""
+    """Check T4, T5, T7 and T9 on the committed manifests of one shard."""
     process = world.process
     manifests = Manifests(process.runtime, process.meta, process.objects)
     for _ in range(_ATTEMPTS_MAX):
-        # First: it may move on with a manifest that is committed after the next line.
+        # Read this first: it may advance with a manifest that is committed after the next line.
         replay_from = await fetch(world.meta, ReplayFrom, replay_key(pchannel_of(vchannel)))
         head = await manifests.read(vchannel)
         if head is None:
-            raise Violation(f"{vchannel}: the catalog has no manifest of it")
+            raise Violation(f"{vchannel}: the catalog has no manifest for this shard")
         try:
             committed = [head.manifest, *await _previous(world, head)]
             contents = [await _contents(world, manifest, collection.schema) for manifest in committed]
@@ -318,13 +321,13 @@ async def check_shard(world: World, collection: Collection, vchannel: str, truth
             again = await manifests.read(vchannel)
             if again is not None and again.pointer.mod_revision != head.pointer.mod_revision:
                 continue
-            raise Violation(f"T9: {vchannel}: a file that the manifest names is gone: {error.message}") from error
+            raise Violation(f"T9: {vchannel}: a file referenced by the manifest is gone: {error.message}") from error
         for one in contents:
             check_counted_once(one, truth)
             check_replay(one, truth)
         await check_covered(world, head, truth, ORIGIN if replay_from is None else replay_from.record.position)
         return
-    raise Violation(f"{vchannel}: its manifest never rests")
+    raise Violation(f"{vchannel}: the manifest keeps changing")
 
 
 async def _previous(world: World, head: Head) -> list[Manifest]:
@@ -336,7 +339,7 @@ async def _previous(world: World, head: Head) -> list[Manifest]:
 
 
 def check_counted_once(contents: Contents, truth: ShardTruth) -> None:
-    """T4: each row version is in exactly one segment or in the growing part; none is there that nobody wrote."""
+    """Check T4: each written row version is in exactly one segment or in the growing data, and no others exist."""
     manifest = contents.manifest
     dropped = truth.dropped_partitions
     have = Counter(one.row for _, sealed, _ in contents.segments for one in sealed)
@@ -354,7 +357,7 @@ def check_counted_once(contents: Contents, truth: ShardTruth) -> None:
 
 
 def check_replay(contents: Contents, truth: ShardTruth) -> None:
-    """T7: manifest and the log after it answer as the whole log does, at every moment that is readable."""
+    """Check T7: the manifest plus the log after it equals the whole log, at every readable timestamp."""
     manifest = contents.manifest
     for at in truth.moments(manifest.readable_from):
         asked_us = max(1000 * physical_ms(at), manifest.expired_us)
@@ -363,8 +366,10 @@ def check_replay(contents: Contents, truth: ShardTruth) -> None:
 
 
 async def check_covered(world: World, head: Head, truth: ShardTruth, replay_from: Position | None = None) -> None:
-    """T5: every record of the shard at or below replay_from is covered by the manifest, and by the one before. None: as
-    it is now, for who knows that nothing moves."""
+    """Check T5: the latest two manifests both cover every record of the shard at or below `replay_from`.
+
+    If `replay_from` is None, the current value is read, which is only safe while nothing changes.
+    """
     pointer = head.pointer.record
     if replay_from is None:
         stored = await fetch(world.meta, ReplayFrom, replay_key(pchannel_of(pointer.vchannel)))
@@ -376,7 +381,7 @@ async def check_covered(world: World, head: Head, truth: ShardTruth, replay_from
 
 
 async def check_log(world: World, pchannel: str) -> list[Record]:
-    """T3, T5: what was acknowledged above replay_from is in the log, in its place (noted by `RecordingLog`)."""
+    """Check T3 and T5: acknowledged records after `replay_from` are still in place (`RecordingLog` verifies this)."""
     stored = await fetch(world.meta, ReplayFrom, replay_key(pchannel))
     if stored is None:
         return []
@@ -384,7 +389,7 @@ async def check_log(world: World, pchannel: str) -> list[Record]:
 
 
 async def check_definitions(world: World, records: Iterable[Record]) -> None:
-    """T10: a snapshot of the catalog and the log after it tell what is defined."""
+    """Check T10: the latest catalog checkpoint plus the log after it reproduces the catalog."""
     objects = world.process.objects
     name = max(await objects.list(paths.CATALOG_PREFIX), default="")
     last = await fetch(world.meta, LastDefinition, LAST_DEFINITION)
@@ -404,7 +409,10 @@ async def check_definitions(world: World, records: Iterable[Record]) -> None:
 
 
 def defined(values: Mapping[str, bytes]) -> dict[str, bytes]:
-    """What users have defined and not dropped; of imports manifests tell more, and of snapshots their files."""
+    """Return the catalog entries that users created and have not dropped.
+
+    Imports and snapshots are excluded, because manifests and snapshot files hold part of their state.
+    """
     dropping = {
         value.collection_id
         for key, data in values.items()
@@ -417,7 +425,7 @@ def defined(values: Mapping[str, bytes]) -> dict[str, bytes]:
 async def check_answers(
     world: World, collection: Collection, vchannel: str, truth: ShardTruth, load: LoadRecord
 ) -> None:
-    """T1, T4, T6: reads of the shard at every readable moment, and now, see each row that they must, once."""
+    """Check T1, T4 and T6: reads now and at every readable timestamp return each expected row exactly once."""
     head = await Manifests(world.process.runtime, world.process.meta, world.process.objects).read(vchannel)
     readable_from = 0 if head is None else head.manifest.readable_from
     for at in (0, *truth.moments(readable_from)):
@@ -441,14 +449,14 @@ async def check_answers(
 
 
 async def _status_of_newest(world: World, head: Head | None, vchannel: str) -> ShardStatus:
-    """The shard as its owner has it, who hears of its own flush a moment after it is committed. T7 when he does not."""
+    """Return the shard's status once its owner has seen the latest committed flush. Violates T7 if it never does."""
     through = ORIGIN if head is None else head.manifest.flushed_through
     for _ in range(_ATTEMPTS_MAX):
         status = await world.process.streaming.status(vchannel)
         if status.flushed_through >= through:
             return status
         await world.process.runtime.clock.sleep(_HEARS_WITHIN_S / _ATTEMPTS_MAX)
-    raise Violation(f"T7: {vchannel} is flushed through {through}, and its owner holds {status.flushed_through}")
+    raise Violation(f"T7: {vchannel} is flushed through {through}, but its owner is at {status.flushed_through}")
 
 
 def _same(what: str, at: int, found: Counter[RowVersion], expected: Counter[RowVersion]) -> None:

@@ -1,14 +1,14 @@
-"""A pytest plugin: `elanus_server` gives each test a server of its own with an empty store.
+"""A pytest plugin whose `elanus_server` fixture gives each test its own empty server.
 
     def test_it(elanus_server):
         client = MilvusClient(elanus_server.uri)
 
-The servers live in one helper process per session, started with the first; after that a fresh store answers in well
-under 0.3 s. Its faults are real ones, for code that uses any SDK:
+All servers run in one helper process per session, which starts on first use. After that, a fresh server is ready in
+well under 0.3 s. Injected faults are real, so they work with any SDK:
 
-        elanus_server.meet(delayed=0.1, reply_lost=0.05, restart_every_s=2.0, seed=7)
-        elanus_server.restart()
-        elanus_server.calm()
+    elanus_server.meet(delayed=0.1, reply_lost=0.05, restart_every_s=2.0, seed=7)
+    elanus_server.restart()
+    elanus_server.calm()
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ _COMMAND: Final = (sys.executable, "-m", "elanus.testing.servers")
 
 
 class ServerProcess:
-    """The helper process; made by the session's first test that asks for a server."""
+    """The helper process, started by the first test in the session that needs a server."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(_COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def ask(self, do: str, **more: Any) -> str:
-        """Send a command and wait for it; the server's address."""
+        """Send a command, wait for it to finish, and return the server's address."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.write(json.dumps({"do": do, **more}) + "\n")
         self._process.stdin.flush()
@@ -46,12 +46,12 @@ class ServerProcess:
         return str(answer["address"])
 
     def close(self) -> None:
-        """End it with all its servers."""
+        """Stop the process and all its servers."""
         self._process.communicate()
 
 
 class ElanusServer:
-    """A running server with a store of its own."""
+    """A running server with its own data directory."""
 
     def __init__(self, process: ServerProcess, folder: str) -> None:
         self._process = process
@@ -60,30 +60,33 @@ class ElanusServer:
 
     @property
     def uri(self) -> str:
-        """For `MilvusClient` and every other SDK."""
+        """The URI for `MilvusClient` or any other SDK."""
         return f"http://{self.address}"
 
     def restart(self) -> None:
-        """Stop and start again on the same store and address."""
+        """Restart the server with the same data and address."""
         self._process.ask("restart", address=self.address)
 
     def meet(self, **outage: float) -> None:
-        """Let clients meet faults from now on: `delayed`, `refused`, `reply_lost` (how likely, 0..1), `delay_s`,
-        `restart_every_s`, `seed`; see `testing.outage`."""
+        """Start injecting faults; see `testing.fault_proxy`.
+
+        Accepts the probabilities `delayed`, `refused` and `reply_lost` (0 to 1), and `delay_s`, `restart_every_s` and
+        `seed`.
+        """
         self._process.ask("meet", address=self.address, outage=outage)
 
     def calm(self) -> None:
-        """No faults any more."""
+        """Stop injecting faults."""
         self._process.ask("meet", address=self.address, outage={})
 
     def close(self) -> None:
-        """End it."""
+        """Stop the server."""
         self._process.ask("stop", address=self.address)
 
 
 @pytest.fixture(scope="session")
 def elanus_server_process() -> Iterator[ServerProcess]:
-    """The process behind `elanus_server`."""
+    """Provide the helper process behind `elanus_server`."""
     process = ServerProcess()
     yield process
     process.close()
@@ -91,7 +94,7 @@ def elanus_server_process() -> Iterator[ServerProcess]:
 
 @pytest.fixture
 def elanus_server(elanus_server_process: ServerProcess) -> Iterator[ElanusServer]:
-    """A server with an empty store, for one test."""
+    """Provide an empty server for one test."""
     folder = tempfile.mkdtemp(prefix="elanus-test-")
     server = ElanusServer(elanus_server_process, folder)
     yield server

@@ -1,9 +1,9 @@
-"""A process that keeps real servers for tests: started once, then a fresh store answers in a few milliseconds.
+"""A helper process that hosts real servers for tests. Once it runs, a fresh server is ready in milliseconds.
 
     python -m elanus.testing.servers
 
-reads one JSON command per line from standard input and answers each with one line: `start` {folder} → {address};
-`meet` {address, outage}; `restart` {address}; `stop` {address}. It ends with its input.
+It reads one JSON command per line from standard input and answers each with one line: `start` {folder} → {address};
+`meet` {address, outage}; `restart` {address}; `stop` {address}. It exits when its input is closed.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ class Command(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """One line of output; `error` is empty when it was done."""
+    """One line of output; `error` is empty on success."""
 
     address: str = ""
     error: str = ""
 
 
 class Kept:
-    """A server on a folder, behind a front whose address outlives restarts."""
+    """A server on a data directory, behind a fault proxy whose address survives restarts."""
 
     def __init__(self, folder: str) -> None:
         self.front = Front()
@@ -51,19 +51,19 @@ class Kept:
         self._lock = asyncio.Lock()
 
     async def start(self) -> None:
-        """Until it answers."""
+        """Start the server and wait until it is ready."""
         self._server = await Standalone.start(self._settings)
         host, _, port = self._server.address.rpartition(":")
         self.front.behind = (host, int(port))
 
     async def restart(self) -> None:
-        """Stop and start again on what is stored; connections break."""
+        """Restart the server on the same data, breaking open connections."""
         async with self._lock:
             await self._stop_server()
             await self.start()
 
     async def meet(self, outage: Outage) -> None:
-        """From now on these faults."""
+        """Replace the injected faults."""
         self.front.meet(outage)
         if self._restarting is not None:
             self._restarting.cancel()
@@ -84,7 +84,7 @@ class Kept:
             await server.stop(0.0)
 
     async def stop(self) -> None:
-        """End it."""
+        """Stop the server and its fault proxy."""
         await self.meet(CALM)
         async with self._lock:
             await self._stop_server()
@@ -98,7 +98,7 @@ class Keeper:
         self._kept: dict[str, Kept] = {}
 
     async def obey(self, command: Command) -> Answer:
-        """Carry a command out."""
+        """Execute a command."""
         match command.do:
             case "start":
                 kept = Kept(command.folder)
@@ -117,13 +117,13 @@ class Keeper:
         return Answer(command.address)
 
     async def close(self) -> None:
-        """Stop all."""
+        """Stop all servers."""
         for kept in self._kept.values():
             await kept.stop()
 
 
 async def main() -> None:
-    """Obey until the input ends."""
+    """Execute commands until standard input is closed."""
     reader = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
     transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)

@@ -1,9 +1,9 @@
-"""One process of a cluster: one role behind a transport, announced in the meta store.
+"""A cluster member: one role, served over a transport and registered in the meta store.
 
-Start: who is there is read, an id is drawn, the role is made and offered at an address, and only then announced, so
-that nobody asks a node that does not answer yet. A coordinator is announced like all others and stands for election for
-as long as it lives. Stop: the node says that it wants to leave, what it holds is moved away, and it goes; one that is
-killed is missed when its lease has ended.
+On startup it reads the membership, allocates an id, creates and serves the role, and only then registers, so that no
+node is called before it can answer. A coordinator registers like any other node and stands for election for its whole
+life. On shutdown the node marks itself as draining, waits for its work to move away, and leaves. A killed node is
+noticed when its lease expires.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from elanus.objects.cache_pins import Lender
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
 DRAIN_POLL_S: Final = 0.1
 TAKE_OVER_S_MAX: Final = 10.0
-"""After a lease has ended, its holder's shards are served again within this."""
+"""Upper bound on the time from a lease's expiry until its holder's shards are served again."""
 
 
 class ClusterProcess:
-    """See the module's head. Exactly one of the roles is there."""
+    """Runs one role as a member of a cluster. Exactly one of the role attributes is set."""
 
     def __init__(self, roles: Roles, transport: Transport, role_name: str) -> None:
         context = roles.context
@@ -55,7 +55,7 @@ class ClusterProcess:
 
     @classmethod
     async def start(cls, roles: Roles, transport: Transport, role_name: str) -> ClusterProcess:
-        """A process that serves its role, or, as a coordinator, stands for election."""
+        """Join the cluster and serve the role; a coordinator stands for election."""
         transport = SpillingTransport(transport, roles.spills())
         process = cls(roles, transport, role_name)
         await process.membership.start()
@@ -67,12 +67,14 @@ class ClusterProcess:
         await process._announce()
         if process.proxy is not None and process._context.settings.access.enabled:
             rights = process.proxy.access.ask_for_ever(process.node_id)
-            process._context.runtime.tasks.spawn(rights, name="hearing of rights")
+            process._context.runtime.tasks.spawn(rights, name="refresh RBAC policy")
         return process
 
     async def _stay_agreed(self) -> None:
-        """Look again whenever processes come or go: the coordinator may come after the proxy, or be followed by one of
-        another setting. The SettingsError ends the process."""
+        """Recheck `access.enabled` on every membership change; a SettingsError ends the process.
+
+        The coordinator may start after the proxy, or be succeeded by one with a different setting.
+        """
         changed = asyncio.Event()
         self.membership.peers.changes.subscribe(changed.set)
         while True:
@@ -81,8 +83,10 @@ class ClusterProcess:
             changed.clear()
 
     def _agree_on_access(self) -> None:
-        """SettingsError for a proxy that lets in whom the cluster would not, or the other way round. While coordinators
-        differ, either setting will do, so that it can be changed process by process."""
+        """Raise SettingsError if this proxy's `access.enabled` differs from every coordinator's.
+
+        While the coordinators disagree, either value is accepted, which allows a rolling change.
+        """
         own = self._context.settings.access.enabled
         records = self.membership.peers.records.values()
         known = {one.controls_access for one in records if one.role == "coordinator"}
@@ -133,7 +137,7 @@ class ClusterProcess:
             runtime.tasks.spawn(stand_for_ever(candidate, self.coordinator, self._roles.lead_ended), name="candidacy")
 
     def _room(self) -> int:
-        """Bytes of segments that a query node has memory and cache for; 0 of other roles, and where nobody knows."""
+        """Return a query node's memory and cache capacity for segments, in bytes; 0 if unknown or another role."""
         if self.query is None:
             return 0
         objects, segment = self._context.objects, self._context.settings.segment
@@ -143,9 +147,9 @@ class ClusterProcess:
             default=0,
         )
 
-    # --- the end ----------------------------------------------------------------------------------------------------
+    # --- shutdown ---------------------------------------------------------------------------------------------------
     async def drain(self, patience_s: float) -> bool:
-        """Say that this node wants to leave and wait until it holds nothing; whether that came to be in time."""
+        """Mark this node as draining and wait until it holds nothing. Return whether that happened in time."""
         clock = self._context.runtime.clock
         if self._registration is not None:
             await self._registration.drain()
@@ -157,7 +161,7 @@ class ClusterProcess:
         return True
 
     async def _holds(self) -> bool:
-        """Whether something is here that others can take over. With nobody else there, all of it stays."""
+        """Return whether this node holds work that another node is available to take over."""
         peers = self.membership.peers
         if self.streaming is not None:
             return bool(self.streaming.owned) and bool(peers.lasting(peers.streaming))
@@ -166,7 +170,7 @@ class ClusterProcess:
         return False
 
     async def stop(self) -> None:
-        """Leave: finish what is under way and release everything. Nobody is told to take over; see `drain`."""
+        """Finish in-flight work, release everything and leave, without a handover; see `drain`."""
         if self._registration is not None:
             await self._registration.end()
         if self.streaming is not None:

@@ -1,11 +1,10 @@
-"""One process of a cluster, as `elanus run` starts it: the stores that all share, a way to the others, and one role.
+"""A cluster process as `elanus run` starts it: the shared stores, the transport, and one role.
 
-Nothing that must outlive the process is on its disk. The one folder it writes to, `cluster.cache`, holds what a later
-process may find useful and nobody misses; the root file system may be read-only.
+It keeps no durable state on local disk. The only directory that it writes to, `cluster.cache`, holds disposable data,
+so the root file system may be read-only.
 
-Stop: a proxy takes no new connections and lets its calls end; any other role first says that it wants to leave and
-hands over what it holds, for as long as `server.stop_grace_s` allows. Whoever is killed instead is missed when its
-lease ends.
+On shutdown, a proxy stops accepting connections and lets its calls finish. Any other role first drains, handing over
+its work for up to `server.stop_grace_s`. A killed process is noticed when its lease expires.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ CACHING_ROLES = ("query", "data")
 
 
 class Node:
-    """See the module's head; implements `serve.Server`."""
+    """The server of a cluster process. Implements `serve.Server`."""
 
     def __init__(self, role_name: str, settings: Settings, seat: Seat | None = None) -> None:
         self.role_name = role_name
@@ -57,11 +56,13 @@ class Node:
 
     @classmethod
     async def start(cls, role_name: str, settings: Settings, seat: Seat | None = None) -> Node:
-        """Reach the stores, join the cluster, serve. `seat`: of a proxy that shares its port with others.
-        UnavailableError, StorageError when a store does not answer."""
+        """Connect to the stores, join the cluster and serve. `seat` is for a proxy that shares its port.
+
+        Raises UnavailableError or StorageError if a store does not respond.
+        """
         for name in ("meta", "store"):
             if not getattr(settings.cluster, name):
-                raise SettingsError(f"cluster.{name} (--{name}) is needed: it says what the processes share")
+                raise SettingsError(f"cluster.{name} (--{name}) is needed: it names a store that all processes share")
         node = cls(role_name, settings, seat)
         try:
             await node._host.unless_failed(node._open())
@@ -70,7 +71,7 @@ class Node:
             raise
         return node
 
-    # --- building ---------------------------------------------------------------------------------------------------
+    # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self) -> None:
         host, settings, cluster = self._host, self._settings, self._settings.cluster
         if cluster.cache:
@@ -112,8 +113,10 @@ class Node:
             await self._listen()
 
     async def _look_at_etcd(self) -> None:
-        """Tell of one that can lose what it has acknowledged. It is its owner's: with several members, or none of whose
-        machines ever fails, it may do."""
+        """Warn if this etcd version can lose acknowledged writes.
+
+        It is only a warning, because the operator may have several members or reliable machines.
+        """
         host = self._host
         options = await etcd_options(host.runtime, self._settings.cluster.meta, os.environ)
         async with EtcdUpkeep(host.runtime, options) as upkeep:
@@ -121,7 +124,7 @@ class Node:
                 host.events.warning("etcd.unsafe", note=told)
 
     async def _cached(self, objects: ObjectStore) -> ObjectStore:
-        """The objects behind the cache folder, for roles that read whole files; the log never reads through it."""
+        """Wrap the object store in the disk cache, for roles that read whole files. The WAL never uses the cache."""
         cluster = self._settings.cluster
         if not cluster.cache or self.role_name not in CACHING_ROLES or cluster.store.startswith("file:"):
             return objects
@@ -145,13 +148,13 @@ class Node:
         async with EtcdUpkeep(host.runtime, await etcd_options(host.runtime, cluster.meta, os.environ)) as upkeep:
             await keep_history(host.runtime, host.events, upkeep, cluster.meta_history_s)
 
-    # --- while it runs ----------------------------------------------------------------------------------------------
+    # --- running ----------------------------------------------------------------------------------------------------
     def fault(self) -> str:
-        """Why the process cannot serve; empty when it can."""
+        """Return why the process cannot serve, or an empty string."""
         return self._host.failure() or ("leaving" if self._leaving else "")
 
     def metrics(self) -> bytes:
-        """Prometheus text; of other processes on the same port, too, as they were some seconds ago."""
+        """Return Prometheus text, including slightly older metrics of other processes on the same port."""
         own = self._host.metrics.render()
         if self._seat is None:
             return own
@@ -161,7 +164,7 @@ class Node:
         seat.write(self._host.metrics.render(), self._host.runtime.clock.monotonic_s())
 
     def warnings(self) -> tuple[str, ...]:
-        """What its operator should see to, though it can serve."""
+        """Return non-fatal warnings for the operator."""
         return self._host.warnings()
 
     async def degraded(self) -> list[str]:
@@ -193,7 +196,7 @@ class Node:
         )
 
     async def stop(self, grace_s: float) -> None:
-        """Leave as the module's head says."""
+        """Shut down gracefully, draining for at most `grace_s`."""
         self._leaving = True
         if self._wire is not None:
             await self._wire.stop(grace_s)
@@ -206,12 +209,11 @@ class Node:
 
 
 def absolute(path: str) -> str:
-    """`path` from the root on."""
     return os.path.abspath(path)
 
 
 def use_cache(folder: str) -> None:
-    """Let libraries keep compiled code and temporary files in this folder and nowhere else."""
+    """Make libraries write compiled code and temporary files only to this directory."""
     for variable, name in (("TMPDIR", "temporary"), ("XDG_CACHE_HOME", "kept")):
         path = os.path.join(absolute(folder), name)
         os.makedirs(path, mode=0o700, exist_ok=True)
@@ -219,7 +221,7 @@ def use_cache(folder: str) -> None:
 
 
 def link_of(cluster: ClusterSettings, cluster_id: str, grace_s: float = 0.0) -> Link:
-    """How a process with these settings reaches others and is reached."""
+    """Return the transport configuration for these settings."""
     return Link(
         f"unix:{cluster.unix_path}" if cluster.unix_path else f"{cluster.host}:{cluster.port}",
         cluster_id,
@@ -231,7 +233,7 @@ def link_of(cluster: ClusterSettings, cluster_id: str, grace_s: float = 0.0) -> 
 
 
 def tls_of(cluster: ClusterSettings) -> Tls | None:
-    """What these settings say of TLS between processes; None where they name no certificate. SettingsError."""
+    """Return the TLS configuration between nodes, or None without a certificate. Raises SettingsError."""
     if not cluster.tls_certificate:
         return None
     serving, calling = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

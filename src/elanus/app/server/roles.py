@@ -1,8 +1,7 @@
-"""Makes the roles of a process from what the process stands on. Whoever runs Elanus makes them here: a server with all
-roles, a process of a cluster, the worlds of tests and the simulator.
+"""The role factory, used by the standalone server, cluster processes, test harnesses and the simulator.
 
-`ProcessContext` is what differs between them (which stores, runtime and settings); nothing below this module knows the
-shape.
+`ProcessContext` holds what differs between them: the stores, the runtime and the settings. Nothing below this module
+knows the deployment mode.
 """
 
 from __future__ import annotations
@@ -69,22 +68,24 @@ class ProcessContext:
 
 
 class Border(Protocol):
-    """How a role looks to the others."""
+    """Wraps a role as other roles see it, for example in an RPC boundary."""
 
     def __call__(self, role: object, protocol: type[T]) -> T:
-        """The role, by what `protocol` lists."""
+        """Return the role, exposed through `protocol`."""
         ...
 
 
 def no_border(role: object, protocol: type[T]) -> T:
-    """Roles call one another directly."""
+    """Return the role itself, so that roles call each other directly."""
     return cast("T", role)
 
 
 @dataclass(frozen=True, slots=True)
 class AllRoles:
-    """Every role in one process, connected; it serves once its coordinator leads (`Roles.lead_alone`).
-    `known_coordinator`: as its callers have it."""
+    """All roles, wired up in one process. They serve once the coordinator leads (`Roles.lead_alone`).
+
+    `known_coordinator` is the coordinator as its callers see it.
+    """
 
     streaming: StreamingNode
     query: Mapping[int, QueryNode]
@@ -95,8 +96,7 @@ class AllRoles:
 
 
 class Roles:
-    """Makes the roles of one process. To break one, a test overrides the method that makes it, or names another kind of
-    node."""
+    """Creates a process's roles. To inject a fault, a test overrides a factory method or sets a `*_kind` class."""
 
     streaming_kind: Callable[..., StreamingNode] = StreamingNode
     query_kind: Callable[..., QueryNode] = QueryNode
@@ -108,7 +108,7 @@ class Roles:
 
     @cached_property
     def services(self) -> Services:
-        """What functions reach the world by. SettingsError."""
+        """The external services that functions use. Raises SettingsError."""
         runtime, settings = self.context.runtime, self.context.settings.models
         try:
             allowance = settings.allowance(os.environ)
@@ -118,7 +118,7 @@ class Roles:
         return Services(runtime, Models(runtime, allowance, settings.timeout_s, settings.calls_max))
 
     def streaming(self, node_id: int) -> StreamingNode:
-        """A streaming node; still to be connected."""
+        """Create a streaming node, on which `connect` must still be called."""
         context = self.context
         settings = context.settings
         storage = Storage(context.runtime, context.meta, context.objects, context.free_bytes)
@@ -139,7 +139,6 @@ class Roles:
         return self.streaming_kind(node_id, storage, context.log, self.execution, limits, context.events)
 
     def query(self) -> QueryNode:
-        """A query node."""
         context = self.context
         node = self.query_kind(
             context.runtime,
@@ -153,7 +152,6 @@ class Roles:
         return node
 
     def data(self) -> DataNode:
-        """A data node."""
         context = self.context
         return self.data_kind(context.runtime, context.objects, context.building_threads, self.services)
 
@@ -168,18 +166,18 @@ class Roles:
     def proxy(
         self, coordinator: Coordinator, streaming: Mapping[int, Streaming], patience_s: float = PATIENCE_S
     ) -> Proxy:
-        """A proxy that repeats for so long what waits for a shard."""
+        """Create a proxy that retries calls to unavailable shards for `patience_s`."""
         limits = self.context.settings.quotas.limits()
-        # The calls that look abstract are bound to services by the constructor.
+        # The constructor binds the methods that look abstract to services.
         return Proxy(self.context.runtime, coordinator, streaming, patience_s, limits, self.services)  # type: ignore[abstract]
 
     def spills(self) -> Spills:
-        """How large results reach other processes."""
+        """Create the mechanism by which large results reach other processes."""
         cluster = self.context.settings.cluster
         return Spills(self.context.runtime, self.context.objects, cluster.reply_bytes_max, cluster.spill_ttl_s)
 
     def coordinator(self, peers: Peers, *, adopts: bool) -> CoordinatorRole:
-        """A coordinator that leads once it is elected. `adopts`: owners may live on from an earlier lead."""
+        """Create a standby coordinator. `adopts`: channel owners may have survived from an earlier leader."""
         settings = self.context.settings
         compaction = settings.compaction
         background = BackgroundLimits(
@@ -194,13 +192,13 @@ class Roles:
         return CoordinatorRole(lambda lead: self.leader(lead, peers, limits))
 
     def leader(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:
-        """The coordinator's state and loops for that lead."""
+        """Create the coordinator's state and loops for one period of leadership."""
         if self.context.while_leading is not None:
             lead.context.runtime.tasks.spawn(self.context.while_leading(), name="while leading")
         return Leader(lead, peers, limits)
 
     def coordinator_context(self, node_id: int) -> CoordinatorContext:
-        """What a coordinator stands on. SettingsError."""
+        """Create a coordinator's context. Raises SettingsError."""
         context = self.context
         try:
             allowed = parse_places(context.settings.storage.places)
@@ -211,7 +209,7 @@ class Roles:
 
     # --- all in one process -----------------------------------------------------------------------------------------
     def together(self, node_id: int, query_count: int = 1, border: Border = no_border) -> AllRoles:
-        """One of each role under one id, and more query nodes under the next ones."""
+        """Create one of each role under `node_id`, and further query nodes under the following ids."""
         streaming, data = self.streaming(node_id), self.data()
         query = {number: self.query() for number in range(node_id, node_id + query_count)}
         known_streaming = {node_id: border(streaming, Streaming)}
@@ -226,16 +224,18 @@ class Roles:
         return AllRoles(streaming, query, data, coordinator, proxy, known_coordinator)
 
     async def lead_alone(self, node_id: int, coordinator: CoordinatorRole) -> SoleLead:
-        """Elect the only coordinator there can be, and return when everything is served. Leave the lead before the
-        other roles are closed: what is done in it needs them."""
+        """Elect the sole coordinator and return once everything is served.
+
+        Call `leave` on the result before closing the other roles, because its tasks use them.
+        """
         lead = SoleLead(Candidate(self.coordinator_context(node_id)), coordinator, self.lead_ended)
         await lead.start()
         return lead
 
     def lead_ended(self, reason: str) -> None:
-        """Another coordinator leads from now on, or this one anew."""
+        """Log that this coordinator has stepped down."""
         self.context.events.warning("coordinator.lead_ended", reason=reason)
 
 
 MakeRoles = Callable[[ProcessContext], Roles]
-"""`Roles`, or a kind of it that a test wants."""
+"""`Roles`, or a test's subclass of it."""

@@ -1,7 +1,7 @@
-"""The composition root of the standalone shape: every role in one process, by direct calls, on one folder.
+"""The composition root of standalone mode: all roles in one process on one data directory, calling directly.
 
-Built bottom-up and taken down in the opposite order. The folder's layout: `LOCK` (held while the process lives),
-`meta.db` (catalog), `wal/` (log files), `objects/` (sealed data).
+Components start bottom-up and stop in reverse order. The directory holds `LOCK` (held while the process lives),
+`meta.db` (the catalog), `wal/` (WAL files) and `objects/` (sealed data).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ NODE_ID = 1
 
 
 class Standalone:
-    """A running server. `start` makes one, `stop` ends it."""
+    """A running standalone server, created by `start` and shut down by `stop`."""
 
     def __init__(self, settings: Settings, lock: FolderLock, hosting: Hosting | None = None) -> None:
         self._settings = settings
@@ -47,8 +47,10 @@ class Standalone:
 
     @classmethod
     async def start(cls, settings: Settings, hosting: Hosting | None = None) -> Standalone:
-        """Open the folder, recover, and serve; with `hosting`, beside mirrors. InUseError; CorruptedError naming the
-        file; DiskFullError."""
+        """Open the data directory, recover and serve. `hosting` enables read workers.
+
+        Raises InUseError, DiskFullError, or CorruptedError naming the file.
+        """
         folder = os.path.abspath(settings.storage.data)  # noqa: ASYNC240 - nobody is served yet
         DiskReserve(folder).make_room()
         lock = take_folder(folder)
@@ -60,7 +62,7 @@ class Standalone:
             raise
         return server
 
-    # --- building ---------------------------------------------------------------------------------------------------
+    # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self, folder: str) -> None:
         self._reserve = DiskReserve(folder)
         self.meta: LocalMetaStore = await open_sqlite(
@@ -119,7 +121,7 @@ class Standalone:
         self._wire = client_server(proxy, self._host, server)
         if self._settings.access.enabled:
             await control_access(self._wire, proxy, NODE_ID, self._host, self._settings)
-            self.runtime.tasks.spawn(proxy.access.ask_for_ever(NODE_ID), name="hearing of rights")
+            self.runtime.tasks.spawn(proxy.access.ask_for_ever(NODE_ID), name="refresh RBAC policy")
         if server.unix_path:
             self.address = f"unix:{server.unix_path}"
             await self._wire.start((self.address,))
@@ -128,9 +130,9 @@ class Standalone:
         if self._hosted is not None:
             await self._hosted.open(self.roles)
 
-    # --- while it runs ----------------------------------------------------------------------------------------------
+    # --- running ----------------------------------------------------------------------------------------------------
     def fault(self) -> str:
-        """Why the server cannot serve; empty when it can."""
+        """Return why the server cannot serve, or an empty string."""
         if self._host.failure():
             return self._host.failure()
         names = map(pchannel_name, range(self._settings.log.pchannel_count))
@@ -138,12 +140,12 @@ class Standalone:
         return f"channels without a log: {', '.join(closed)}" if closed else ""
 
     def metrics(self) -> bytes:
-        """Prometheus text."""
+        """Return the metrics as Prometheus text."""
         own = self._host.metrics.render()
         return own if self._hosted is None else self._hosted.metrics(own)
 
     def warnings(self) -> tuple[str, ...]:
-        """What its operator should see to, though it can serve."""
+        """Return non-fatal warnings for the operator."""
         return self._host.warnings()
 
     async def degraded(self) -> list[str]:
@@ -155,7 +157,7 @@ class Standalone:
         await self._host.wait_failed()
 
     async def stop(self, grace_s: float) -> None:
-        """Refuse new calls, let those under way end, close every file. Everything acknowledged is in the log."""
+        """Reject new calls, finish in-flight ones and close every file. All acknowledged writes are in the WAL."""
         if self._hosted is None:
             await self._wire.stop(grace_s)
         else:

@@ -52,7 +52,7 @@ def check_uncorrelated(subject: Subject) -> None:
     """Check filters that are independent of the queries, with single and batched queries."""
     metric, column, queries = subject.metric, subject.column, subject.data.queries
     efforts = [subject.strong, subject.weak]
-    if isinstance(subject.index, CompleteIndex):  # Its parameters trade results away, and are not made up for.
+    if isinstance(subject.index, CompleteIndex):  # The planner does not compensate for its lossy parameters.
         queries, efforts = queries[:COMPLETE_QUERIES], [subject.strong]
     truth = subject.data.truth(metric).first(len(queries))
     for share in SHARES:

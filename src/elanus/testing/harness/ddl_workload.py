@@ -1,11 +1,11 @@
-"""A client that defines things of every kind, by chance, and knows what must stand of them.
+"""A client that issues random DDL of every kind and tracks the expected catalog.
 
-definer = Definer(world, random.Random(seed))
-await definer.act()          # one definition; what it was is known when it returns
-await definer.check()        # AssertionError when the catalog differs from what was acknowledged
+    definer = Definer(world, random.Random(seed))
+    await definer.act()          # runs one operation and records its outcome
+    await definer.check()        # AssertionError if the catalog differs from what was acknowledged
 
-What is defined is one flat dict (`read_definitions`). A call that was not acknowledged may have been carried out, or
-may be later, until another definition is acknowledged: then it was or never will be.
+The catalog is modeled as one flat dict (`read_definitions`). An unacknowledged call may have been applied, or may be
+applied later. Once another DDL call is acknowledged, the earlier one has either been applied or never will be.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ from elanus.testing.client import FIELDS, Client, Place, row
 Catalog: TypeAlias = dict[str, Any]
 Call: TypeAlias = Coroutine[Any, Any, Any]
 Step: TypeAlias = tuple[Call, Catalog]
-"""A call, and what it changes: None where something goes."""
+"""A call and the catalog entries it changes; None marks a removed entry."""
 
 COLLECTIONS_MAX: Final = 4
 INDEX: Final = {"index_type": "FLAT", "metric_type": "L2"}
 
 
 async def read_definitions(proxy: Frontend) -> Catalog:
-    """All that is defined."""
+    """Return the whole catalog as a flat dict."""
     found: Catalog = {f"role {one.name}": one.description for one in (await proxy.policy()).roles}
     for name in await proxy.list_resource_groups():
         found[f"group {name}"] = (await proxy.describe_resource_group(ResourceGroupRequest(name))).config.node_labels
@@ -78,7 +78,7 @@ async def read_definitions(proxy: Frontend) -> Catalog:
 
 
 class Definer:
-    """See the module's head."""
+    """Issues random DDL and compares the catalog with the acknowledged calls."""
 
     def __init__(self, place: Place, chance: random.Random) -> None:
         self.known: Catalog = {}
@@ -86,14 +86,14 @@ class Definer:
         self._chance = chance
         self._number = 0
         self._doubtful: Catalog = {}
-        """What a call that was not acknowledged may have made of these."""
+        """The values that unacknowledged calls may have given these entries."""
 
     @property
     def _proxy(self) -> Frontend:
         return self._place.proxy
 
     async def act(self) -> None:
-        """One definition, or some rows."""
+        """Run one DDL operation, or write some rows."""
         if not self.known:
             await self.check()
         if not self._doubtful:
@@ -105,7 +105,7 @@ class Definer:
             self._doubtful = {}
 
     async def _take(self, call: Call, changes: Catalog) -> bool:
-        """Whether it was acknowledged."""
+        """Run a call and return whether it was acknowledged."""
         before, self._doubtful = self._doubtful, self._doubtful | changes
         try:
             await call
@@ -116,7 +116,7 @@ class Definer:
         return True
 
     async def check(self) -> None:
-        """Compare; what nobody was told of may be or not."""
+        """Compare the catalog with the model; unacknowledged changes may be present or absent."""
         found = await read_definitions(self._proxy)
         if self.known:
             possible = _changed(self.known, self._doubtful)
@@ -125,16 +125,16 @@ class Definer:
                 for key in {*found, *possible, *self.known}
                 if found.get(key) not in (self.known.get(key), possible.get(key))
             }
-            assert not wrong, f"defined and found: {wrong}"
+            assert not wrong, f"catalog entries differ (expected, found): {wrong}"
         self.known = found
 
-    # --- what there is ----------------------------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------------------------------
     def _new(self, kind: str) -> str:
         self._number += 1
         return f"{kind}{self._number}"
 
     def _some(self, start: str, end: str = "") -> str | None:
-        """The rest of a key that begins and ends so."""
+        """Pick a random key with this prefix and suffix, and return the part between them."""
         keys = [key for key in self.known if key.startswith(start) and key.endswith(end)]
         return self._chance.choice(keys)[len(start) :].removesuffix(end) if keys else None
 
@@ -293,7 +293,7 @@ class Definer:
         name = self._some("role r")
         return None if name is None else (self._proxy.change_policy(DropRole(role=f"r{name}")), {f"role r{name}": None})
 
-    # --- rows, that logs and manifests move -------------------------------------------------------------------------
+    # --- writes, which advance the logs and manifests ---------------------------------------------------------------
     def write(self) -> Step | None:
         name = self._collection()
         if name is None:

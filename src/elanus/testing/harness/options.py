@@ -1,7 +1,7 @@
-"""What the worlds of tests are made of: small settings, and `Parts`, which opens the stores of a `composition.World`.
+"""Building blocks of test servers: small settings, and `Parts`, which opens the stores of a `standalone.World`.
 
-`Parts` also makes roles from the arguments of their constructors, for tests that were written so. Others give a world
-the kind of `app.roles.Roles` that they want, which serves a cluster, too.
+`Parts` can also create roles from their constructor arguments. Alternatively, pass a subclass of
+`app.server.roles.Roles`, which also works for a cluster.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from elanus.wal.log import Log
 
 
 class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of the same names, for small stores."""
+    """Overrides of the settings with the same names, sized for small stores."""
 
     pchannel_count: int = 2
     growing_bytes_max: int = 64 * 1024 * 1024
@@ -38,7 +38,7 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
     compacts: bool = True
 
     def settings(self) -> Settings:
-        """The tree that the roles are made from."""
+        """Return the `Settings` used to create the roles."""
         return Settings(
             storage=StorageSettings(free_bytes_min=0),
             log=LogSettings(pchannel_count=self.pchannel_count),
@@ -53,7 +53,11 @@ class StoreOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Options(StoreOptions, frozen=True, kw_only=True):
-    """`codec`: every role behind the codec. `log_file_bytes_max`: smaller than the setting of that name may be."""
+    """Options of a test server.
+
+    `codec` routes all calls between roles through the codec. `log_file_bytes_max` may be smaller than the setting of
+    that name allows.
+    """
 
     codec: bool = False
     query_nodes: int = 1
@@ -61,34 +65,34 @@ class Options(StoreOptions, frozen=True, kw_only=True):
 
 
 class Parts:
-    """See the module's head; override a method to break what it makes."""
+    """Creates the stores and roles of a test server; override a method to inject a fault."""
 
     async def objects(self, runtime: Runtime, folder: str, on_failure: Callable[[StorageError], None]) -> ObjectStore:
-        """The object store."""
+        """Open the object store."""
         return await open_posix(runtime, f"{folder}/objects", on_failure)
 
     def log(self, runtime: Runtime, folder: str, options: Options) -> Log:
-        """The log."""
+        """Create the log."""
         return FileLog(runtime, f"{folder}/wal", file_bytes_max=options.log_file_bytes_max)
 
     def streaming(self, *arguments: Any) -> StreamingNode:
-        """The streaming node."""
+        """Create the streaming node."""
         return StreamingNode(*arguments)
 
     def query(self, runtime: Runtime, objects: ObjectStore, execution: Execution) -> QueryNode:
-        """A query node."""
+        """Create a query node."""
         return QueryNode(runtime, objects, execution)
 
     def data(self, runtime: Runtime, objects: ObjectStore) -> DataNode:
-        """The data node."""
+        """Create the data node."""
         return DataNode(runtime, objects, 1)
 
     def leader(self, leader: Leader) -> Leader:
-        """The elected coordinator, before it starts."""
+        """Wrap or replace the leader before it starts."""
         return leader
 
     def __call__(self, context: ProcessContext) -> Roles:
-        """The roles by these methods."""
+        """Return a `Roles` that uses these methods."""
         return _RolesOfParts(self, context)
 
 

@@ -1,9 +1,9 @@
-"""The whole of Elanus in one process for tests: every role, wired as in the standalone shape, on runtime of the test's
-choice, by direct calls or with each role behind the contracts' codec.
+"""A complete in-process Elanus for tests. All roles are wired as in a standalone server, on a runtime that the test
+chooses, and call each other either directly or through the RPC codec.
 
-A `World` is what outlives a process (disk, catalog, chance) and the process now running in it. It can be stopped,
-killed and cut off from power, and started again. Its roles are made by `app.roles.Roles`, as everywhere; a test that
-wants one of them broken overrides the method that makes it, and one that wants another store changes the context.
+A `World` holds the state that outlives a process (disk, catalog, random seed) and the currently running process. It can
+be stopped, killed, cut off from power, and restarted. As in production, `app.server.roles.Roles` creates the roles. To
+break a role, override the method that creates it; to use another store, change the context.
 
     async def scenario(world: World) -> None:
         await world.proxy.create_collection(...)
@@ -55,30 +55,30 @@ T = TypeVar("T")
 
 NODE_ID: Final = 1
 LASTS_S_MAX: Final = 900.0
-"""Longest a scenario may take by its own clock; with a virtual one, waiting for what never comes ends here."""
+"""The time limit of a scenario on its own clock. In virtual time, this ends a wait that never completes."""
 
 
-# --- grounds --------------------------------------------------------------------------------------------------------
+# --- backends -------------------------------------------------------------------------------------------------------
 class Backend(Protocol):
-    """What outlives a process."""
+    """The state that outlives a process."""
 
     folder: str
 
     def doors(self, on_failure: Callable[[str, BaseException], None]) -> Runtime:
-        """Runtime for the next process."""
+        """Create the runtime for the next process."""
         ...
 
     async def meta(self, runtime: Runtime) -> LocalMetaStore:
-        """The catalog, opened by the next process."""
+        """Open the meta store for the next process."""
         ...
 
     def ended(self, runtime: Runtime) -> None:
-        """That process is gone."""
+        """Clean up after the process has ended."""
         ...
 
 
 class VirtualBackend:
-    """A forgetting disk, a catalog in memory that forgets nothing, a clock that jumps, chance from one seed."""
+    """A simulated disk that loses unsynced writes, a durable in-memory catalog, virtual time and a seeded RNG."""
 
     folder = "/store"
 
@@ -104,12 +104,12 @@ class VirtualBackend:
         self.disk.restart()
 
     def cut_power(self, seed: int) -> None:
-        """What was not synced is lost, or not; after the process has ended."""
+        """Randomly lose unsynced writes. Call after the process has ended."""
         self.disk = self.disk.crash(seed)
 
 
 class RealBackend:
-    """A real folder with sqlite, the machine's clock and threads."""
+    """A real directory with SQLite, the system clock and threads."""
 
     def __init__(self, folder: str) -> None:
         self.folder = folder
@@ -124,10 +124,10 @@ class RealBackend:
         cast("RealRuntime", runtime).close()
 
 
-# --- lives ----------------------------------------------------------------------------------------------------------
+# --- processes ------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class Process:
-    """The roles of one life."""
+    """The roles of one process incarnation."""
 
     runtime: Runtime
     meta: LocalMetaStore
@@ -142,13 +142,13 @@ class Process:
 
     @property
     def leader(self) -> Leader:
-        """What leads now."""
+        """The current leader."""
         return self.coordinator.leader
 
 
 @dataclass(slots=True)
 class World:
-    """See the module's head. `parts` makes its roles."""
+    """A restartable in-process server; `parts` creates its roles."""
 
     backend: VirtualBackend | RealBackend
     options: Options = field(default_factory=Options)
@@ -158,7 +158,7 @@ class World:
     failures: list[tuple[str, BaseException]] = field(default_factory=list)
     died: asyncio.Event = field(default_factory=asyncio.Event)
     transport: Transport | None = None
-    """Where there is one, mirrors may join the running process at `origin`."""
+    """If set, read workers can join the running process at `origin`."""
     origin: str = ""
     _process: Process | None = None
     _starting: Runtime | None = None
@@ -166,18 +166,18 @@ class World:
 
     @property
     def process(self) -> Process:
-        """The process now running."""
+        """The running process."""
         assert self._process is not None, "the world is not running"
         return self._process
 
     @property
     def proxy(self) -> Frontend:
-        """What clients talk to."""
+        """The client-facing API."""
         return self.process.proxy
 
     @property
     def running(self) -> bool:
-        """Whether a process runs."""
+        """Whether a process is running."""
         return self._process is not None
 
     def _on_failure(self, name: str, error: BaseException) -> None:
@@ -185,9 +185,9 @@ class World:
         if not isinstance(error, PowerCut):
             self.died.set()
 
-    # --- life -------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------
     async def start(self) -> None:
-        """Open the store and serve, as `app.standalone` does."""
+        """Open the stores and start serving, as `app.server.standalone` does."""
         runtime = self._starting = self.backend.doors(self._on_failure)
         meta = await self.backend.meta(runtime)
         roles = self.parts(await self._context(runtime, meta))
@@ -231,7 +231,7 @@ class World:
         )
 
     async def stop(self) -> None:
-        """End the process as SIGTERM does; nothing is flushed."""
+        """Stop the process as SIGTERM does, without flushing."""
         process, self._process = self.process, None
         if self._lead is not None and not self.failures:
             await self._lead.leave()
@@ -241,7 +241,7 @@ class World:
         self.backend.ended(process.runtime)
 
     async def kill(self) -> None:
-        """End the process as SIGKILL does: no role does anything more."""
+        """Kill the process as SIGKILL does; no role runs any further code."""
         runtime = self._starting
         assert runtime is not None
         self._process = None
@@ -253,12 +253,11 @@ class World:
         await cast("LoopTasks", runtime.tasks).cancel_all()
 
     async def restart(self) -> None:
-        """Stop and start."""
         await self.stop()
         await self.start()
 
     async def crash(self, power_seed: int | None = None) -> None:
-        """Kill, with a power cut if a seed is given, and start again."""
+        """Kill the process, simulate a power cut if a seed is given, and start again."""
         await self.kill()
         if power_seed is not None and isinstance(self.backend, VirtualBackend):
             self.backend.cut_power(power_seed)
@@ -266,11 +265,11 @@ class World:
 
     # --- for scenarios ----------------------------------------------------------------------------------------------
     async def sleep(self, seconds: float) -> None:
-        """By the world's clock."""
+        """Sleep on the server's clock."""
         await self.process.runtime.clock.sleep(seconds)
 
     async def settle(self, calm_s: float = 5.0) -> None:
-        """Let background work come to rest: no shard's manifest moves for a while."""
+        """Wait until background work is idle: no shard's manifest changes for `calm_s`."""
         while True:
             before = await self._versions()
             await self.sleep(calm_s)
@@ -283,7 +282,7 @@ class World:
 
     @property
     def meta(self) -> MetaStore:
-        """The catalog's store."""
+        """The meta store."""
         return self.process.meta
 
 
@@ -298,7 +297,7 @@ def play(
     parts: MakeRoles | None = None,
     check: Callable[[World], Awaitable[None]] | None = None,
 ) -> World:
-    """Run a scenario in virtual time on a new world, then `check`; tasks that died unexpectedly fail it."""
+    """Run a scenario on a new server in virtual time, then `check`. An unexpected task failure fails the test."""
     world = World(VirtualBackend(seed), options or Options(), parts or Roles)
 
     async def main() -> None:
@@ -317,7 +316,7 @@ def play(
 
 
 async def unless_died(world: World, steps: Awaitable[None]) -> None:
-    """Take the steps, or raise as soon as a task of the world has died: what they wait for may never come."""
+    """Await `steps`, but raise as soon as a server task fails, because they might otherwise wait forever."""
     taking = asyncio.ensure_future(steps)
     world.died.clear()
     dying = asyncio.ensure_future(world.died.wait())
@@ -332,14 +331,14 @@ async def unless_died(world: World, steps: Awaitable[None]) -> None:
 
 
 def raise_unexpected(world: World) -> None:
-    """The first error that ended a task, but for the power going out."""
+    """Raise the first error that ended a task, ignoring power cuts."""
     for name, error in world.failures:
         if not isinstance(error, PowerCut):
             raise AssertionError(f"task {name} died") from error
 
 
 async def outcome(call: Awaitable[T]) -> T | ElanusError:
-    """What a call answered or how it was refused."""
+    """Return a call's result, or the `ElanusError` it raised."""
     try:
         return await call
     except ElanusError as error:

@@ -1,7 +1,7 @@
-"""`python -m elanus.testing.sim replay SEED` and `… hunt`: see docs/simulator.md.
+"""Run the simulator: `python -m elanus.testing.sim replay SEED`, `hunt` or `batch`. See docs/simulator.md.
 
-Each starts itself anew with a fixed hash seed and one thread for every library, so that a seed means the same run in
-every shell.
+The command re-executes itself with a fixed hash seed and one thread per library, so that a seed produces the same run
+in every shell.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ FIXED: Final = {"PYTHONHASHSEED": "0", "OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THR
 _FAILED: Final = 1
 _REPORT_EVERY: Final = 50
 _WARMING: Final = 0
-"""The seed of a run that is not tallied."""
+"""The seed of the warm-up run, which is not counted."""
 _SEEDS_APART: Final = 16
-"""Runs in one forked process: the first copies the memory that all change, and the garbage of all fits beside it."""
+"""Runs per forked process. The first run pays for copy-on-write, and the garbage of all runs must fit in memory."""
 
 
 def _say(lines: Iterable[str]) -> None:
@@ -38,14 +38,14 @@ def _say(lines: Iterable[str]) -> None:
 
 
 def start_anew() -> None:
-    """Run this very command again in the fixed environment, unless it is that one already."""
+    """Re-execute this command in the fixed environment, unless it is already set."""
     if any(os.environ.get(name) != value for name, value in FIXED.items()):
         command = [sys.executable, "-m", "elanus.testing.sim", *sys.argv[1:]]
         os.execve(sys.executable, command, {**os.environ, **FIXED})
 
 
 def replay(seed: int, shape: str, *, messages: bool) -> int:
-    """Play one seed and show its timeline."""
+    """Run one seed and print its timeline."""
     outcome = play(plan_of(seed, shape))
     if outcome.trace is not None:
         _say(outcome.trace.lines(messages=messages))
@@ -65,7 +65,7 @@ def _verdict(outcome: Outcome) -> list[str]:
 
 
 def hunt(first: int, runs_max: int | None, shape: str) -> int:
-    """Play seed after seed until one fails, or until stopped; shrink it and print a test."""
+    """Run seeds until one fails or the limit is reached. Shrink a failure and print a regression test."""
     tally, seed = Tally(shape), first
     while runs_max is None or seed < first + runs_max:
         begun_s = time.process_time()
@@ -86,8 +86,10 @@ def hunt(first: int, runs_max: int | None, shape: str) -> int:
 
 
 def batch(seeds: Iterable[int], counted_max: int, shape: str, cpu_s: float, report: str) -> int:
-    """Play seeds until so many counted or the CPU time is used; print the tally and write it down. They are played in
-    processes that are forked when one run has warmed up what all of them use."""
+    """Run seeds until `counted_max` runs count or the CPU budget is used, then print and save the totals.
+
+    The seeds run in processes that are forked after one warm-up run.
+    """
     tally = Tally(shape)
     begun_s = time.process_time()
     play(plan_of(_WARMING, shape))
@@ -115,22 +117,27 @@ def _tally_of(seeds: Sequence[int], shape: str) -> bytes:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command."""
+    """Run the command line and return the exit code."""
     parser = argparse.ArgumentParser(prog="elanus.testing.sim", description=__doc__)
     parser.add_argument("--shape", choices=sorted(SHAPES), default="cluster" if "cluster" in SHAPES else "standalone")
     commands = parser.add_subparsers(dest="command", required=True)
-    one = commands.add_parser("replay", help="play one seed and show what happened")
+    one = commands.add_parser("replay", help="run one seed and print its timeline")
     one.add_argument("seed", type=int)
-    one.add_argument("--messages", action="store_true", help="every message, too")
-    many = commands.add_parser("hunt", help="look for a seed that fails, and make it small")
+    one.add_argument("--messages", action="store_true", help="also print every network message")
+    many = commands.add_parser("hunt", help="search for a failing seed and shrink it")
     many.add_argument("--first", type=int, default=1)
-    many.add_argument("--count", type=int, default=None, help="stop after so many")
-    some = commands.add_parser("batch", help="play many seeds and say what they amount to")
+    many.add_argument("--count", type=int, default=None, help="stop after this many seeds")
+    some = commands.add_parser("batch", help="run many seeds and print a summary")
     some.add_argument("--first", type=int, default=1)
-    some.add_argument("--step", type=int, default=1, help="from one seed to the next, where several share the work")
-    some.add_argument("--count", type=int, default=1000, help="as many as were hard enough to count")
-    some.add_argument("--cpu", type=float, default=600.0, help="seconds of CPU time to use at most")
-    some.add_argument("--report", default="", help="a file for the tally")
+    some.add_argument("--step", type=int, default=1, help="increment between seeds, to split the work across processes")
+    some.add_argument(
+        "--count",
+        type=int,
+        default=1000,
+        help="stop after this many runs that had enough operations and faults to count",
+    )
+    some.add_argument("--cpu", type=float, default=600.0, help="CPU time limit in seconds")
+    some.add_argument("--report", default="", help="write the totals to this file as JSON")
     asked = parser.parse_args(arguments)
     if asked.command == "replay":
         return replay(asked.seed, asked.shape, messages=asked.messages)
@@ -140,6 +147,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Who reads a timeline may stop early.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # The reader of a timeline may exit early.
     start_anew()
     sys.exit(main())

@@ -1,4 +1,4 @@
-"""A simulated message broker, which holds the log of a cluster: the hostile one, with the trouble that faults make."""
+"""A simulated message broker for a cluster's log: `HostileBroker`, driven by the injected faults."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from elanus.wal.mq.log import BrokerLog
 
 DELAY_S: Final = 0.01
 MESSAGE_BYTES_MAX: Final = 2 * KIB
-"""So small that some writes take several messages."""
+"""Small enough that some writes span several messages."""
 
 
 class SimBroker:
-    """The topics, and what each machine meets on its way to them."""
+    """The topics, and the faults that each host experiences when accessing them."""
 
     def __init__(self, trace: Trace) -> None:
         self._trace = trace
@@ -25,7 +25,7 @@ class SimBroker:
         self._troubles: dict[str, Trouble] = {}
 
     def trouble(self, host: Host) -> Trouble:
-        """What this host meets; to be changed by faults."""
+        """Return the host's mutable fault rates."""
 
         def struck(what: str) -> None:
             self._trace.strike(f"broker_{what}", host.role, host.name)
@@ -33,11 +33,11 @@ class SimBroker:
         return self._troubles.setdefault(host.name, Trouble(delay_s=DELAY_S, struck=struck))
 
     def log(self, host: Host, runtime: Runtime) -> BrokerLog:
-        """The log as the host's process has it."""
+        """Create the log for the host's process."""
         return BrokerLog(runtime, HostileBroker(runtime, self._topics, self.trouble(host), MESSAGE_BYTES_MAX))
 
     def calm(self) -> None:
-        """Behave towards all."""
+        """Clear the faults of all hosts."""
         for trouble in self._troubles.values():
             trouble.copies = trouble.losses = 0.0
             trouble.away = False

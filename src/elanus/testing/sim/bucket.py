@@ -1,11 +1,11 @@
-"""A simulated S3: one bucket that all hosts share, which answers 200, 404, 412, 409 and 503, late or not at all.
+"""A simulated S3 bucket shared by all hosts. It answers 200, 404, 412, 409 or 503, possibly late or not at all.
 
-The bucket itself is correct (a put under a taken key is refused, atomically); what a client meets on the way is not. A
-`BucketClient` behaves as a careful S3 client must: it repeats a put that was refused for the moment or whose answer was
-lost, and on 412 compares the bytes, since the first attempt may have landed. It gives up with StorageError, after which
-the put may still land: a request can be on its way long after its sender has stopped waiting.
+The bucket itself is correct (a put to an existing key is rejected atomically), but the path to it is unreliable.
+`BucketClient` behaves as a careful S3 client must: it retries a put after a transient error or a lost response, and on
+412 it compares the content, since the first attempt may have succeeded. It gives up with `StorageError`, and the put
+may still take effect afterwards, because a request can be in flight long after its sender has stopped waiting.
 
-Lists may lag behind, as those of some stores do: correctness must never rest on a list.
+Listings may be stale, as in some real stores, so correctness must never depend on them.
 """
 
 from __future__ import annotations
@@ -34,27 +34,27 @@ _CHANGES_KEPT_MAX: Final = 4096
 
 
 class BucketFaults:
-    """How likely the bucket misbehaves towards one host now."""
+    """The current probabilities of bucket faults for one host."""
 
     def __init__(self) -> None:
         self.calm()
 
     def calm(self) -> None:
-        """End all misbehaviour."""
+        """Clear all faults."""
         self.unavailable = 0.0
-        """503, nothing done."""
+        """503; the request has no effect."""
         self.conflict = 0.0
-        """409, nothing done: somebody else is writing this key."""
+        """409; the request has no effect because another client is writing the key."""
         self.lost_reply = 0.0
-        """Done, and nobody told; the repetition meets 412."""
+        """The put succeeds but its response is lost; the retry gets 412."""
         self.late = 0.0
-        """Done some time after the client has given up."""
+        """The put takes effect after the client has given up."""
         self.stale_list = 0.0
         self.slow_s = 0.0
 
 
 class Bucket:
-    """The objects, and what was lately added and removed."""
+    """The stored objects, and a log of recent additions and removals."""
 
     def __init__(self, chance: random.Random, trace: Trace, history: ObjectHistory) -> None:
         self.store = MemoryObjectStore()
@@ -65,20 +65,20 @@ class Bucket:
         self._changes: deque[tuple[float, str, bool]] = deque(maxlen=_CHANGES_KEPT_MAX)
         self._contents: dict[str, bytes] = {}
         self.seen_deletes: list[Callable[[str, str], None]] = []
-        """Told of each deletion: the key, and who did it."""
+        """Callbacks for each deletion, called with the key and the host's name."""
         self._faults: dict[str, BucketFaults] = {}
 
     def faults(self, name: str) -> BucketFaults:
-        """What this host meets."""
+        """Return the host's mutable fault rates."""
         return self._faults.setdefault(name, BucketFaults())
 
     def calm(self) -> None:
-        """Behave towards all."""
+        """Clear the faults of all hosts."""
         for faults in self._faults.values():
             faults.calm()
 
     async def put(self, key: str, content: bytes) -> None:
-        """Atomic; ObjectExistsError is 412."""
+        """Store an object atomically. `ObjectExistsError` corresponds to 412."""
         known = await self.store.stat(key)
         await self.store.put(key, content)
         if known is None:
@@ -87,7 +87,7 @@ class Bucket:
             self._changes.append((self._loop.time(), key, True))
 
     async def delete(self, key: str, by: str) -> None:
-        """Atomic."""
+        """Delete an object atomically."""
         if await self.store.stat(key) is not None:
             self.history.deleted.add(key)
             await self.store.delete(key)
@@ -97,11 +97,11 @@ class Bucket:
                 tell(key, by)
 
     def look(self, key: str) -> bytes | None:
-        """What stands under a key, for who looks on from outside; None where nothing does."""
+        """Return an object's content or None, bypassing latency and faults."""
         return self._contents.get(key)
 
     async def list(self, prefix: str, lag_s: float) -> list[str]:
-        """The keys as they were `lag_s` ago."""
+        """Return the keys as they were `lag_s` ago."""
         keys = set(await self.store.list(prefix))
         for at_s, key, added in reversed(self._changes):
             if at_s < self._loop.time() - lag_s:
@@ -111,7 +111,7 @@ class Bucket:
         return sorted(keys)
 
     def put_later(self, key: str, content: bytes) -> None:
-        """A put that lands when nobody waits for it any more."""
+        """Apply a put after a random delay, when its client has stopped waiting."""
         nobody = contextvars.Context()
         self._loop.call_later(self.chance.random() * LATE_S_MAX, self._land, key, content, context=nobody)
 
@@ -128,7 +128,7 @@ class Bucket:
 
 
 class BucketClient:
-    """`store.ObjectStore` of one process."""
+    """The `store.ObjectStore` of one process."""
 
     def __init__(self, bucket: Bucket, host: Host) -> None:
         self._bucket = bucket
@@ -144,7 +144,7 @@ class BucketClient:
         raise StorageError(f"put {key}: no answer from the bucket")
 
     async def _put_once(self, key: str, content: bytes) -> bool:
-        """Whether it is known to be there; ObjectExistsError when other bytes are."""
+        """Try once and return whether the put is confirmed. Raises `ObjectExistsError` if other content exists."""
         faults = self._faults
         await self._travel(PUT_S)
         if self._strikes("object_503", faults.unavailable, key) or self._strikes("object_409", faults.conflict, key):
@@ -187,7 +187,7 @@ class BucketClient:
         return None
 
     async def _ask(self, key: str) -> None:
-        """There and back; 503 is repeated a few times."""
+        """Simulate a round trip, retrying a few times on 503."""
         for _ in range(ATTEMPTS_MAX):
             await self._travel(GET_S)
             if not self._strikes("object_503", self._faults.unavailable, key):

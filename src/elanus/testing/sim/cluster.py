@@ -1,9 +1,8 @@
-"""The cluster in a simulation: every process of every role on a machine of its own, by the production composition.
+"""A simulated cluster, wired as in production, with each process on its own host.
 
-Two of each role. Shared are a meta store and a bucket, which also holds the log where that is not on a message broker;
-each has faults of its own towards each machine. A process that ends, in whatever way, is started again by its machine,
-with a new node id and a new address, as a supervisor does. The client-facing calls of a proxy are offered at a fixed
-address of its machine.
+There are two processes of each role. They share a meta store and a bucket, which also holds the log unless a message
+broker does. Each shared service has separate faults per host. When a process ends for any reason, its host restarts it
+like a supervisor, with a new node id and address. A proxy's client API is served at a fixed address of its host.
 """
 
 from __future__ import annotations
@@ -51,12 +50,12 @@ from elanus.wal.object_store.log import ObjectLog
 DOWN_S_MAX: Final = 0.5
 LEAVE_S_MAX: Final = 3.0
 REPLY_BYTES_MAX: Final = 1024
-"""So small that reads of many rows are spilled."""
+"""Small enough that reads of many rows are spilled."""
 EXPECTED: Final = (Action.RETRY, Action.ELSEWHERE, Action.FENCED, Action.UNKNOWN)
 
 
 class Cluster:
-    """See the module's head; what `faults.Machines` and `run` ask of a shape."""
+    """The simulated cluster; implements `faults.Machines` and `run.Shape`."""
 
     def __init__(self, plan: Plan, trace: Trace, network: Network, make: MakeRoles = Roles) -> None:
         self.plan = plan
@@ -92,9 +91,9 @@ class Cluster:
             access=AccessSettings(enabled=plan.controls_access),
         )
 
-    # --- life -------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------
     def start(self) -> None:
-        """Begin every process."""
+        """Start every process."""
         self._is_stopped = False
         for host in self.hosts.values():
             self._begin(host)
@@ -129,7 +128,7 @@ class Cluster:
         return note
 
     def _exit(self, host: Host, task: str, error: BaseException) -> None:
-        """A task of the process has died, and the process with it."""
+        """Crash the process after one of its tasks has failed."""
         self.trace.note(host.name, "exit", f"{task}: {type(error).__name__}: {error}")
         self.exits += 1
         if not isinstance(error, ElanusError) or error.action not in EXPECTED:
@@ -137,20 +136,20 @@ class Cluster:
         self.crash(host)
 
     def crash(self, host: Host, *, power_seed: int | None = None) -> None:
-        """See `faults.Machines`."""
+        """Kill the host's process and schedule its restart."""
         self.processes.pop(host.name, None)
         host.end(power_seed=power_seed)
         self.network.later(self._chance.random() * DOWN_S_MAX, lambda: self._begin(host))
 
     def stop(self) -> None:
-        """Kill every process; none comes back before `start`."""
+        """Kill every process; none restarts before `start`."""
         self._is_stopped = True
         self.processes.clear()
         for host in self.hosts.values():
             host.end()
 
     def lease_keys(self, host: Host) -> Sequence[str]:
-        """Keys that name the host's process."""
+        """Return the keys attached to the leases of the host's process."""
         process = self.processes.get(host.name)
         if process is None:
             return ()
@@ -158,27 +157,30 @@ class Cluster:
         return (node_key(host.role, process.node_id), *((ELECTION,) if leads else ()))
 
     def checking(self, *, comes_to_rest: bool = True) -> list[asyncio.Task[Any]]:
-        """See `run.Shape`."""
+        """Start the invariant checks and return their tasks."""
         inspector = Inspector(self)
         checks = check_all(cast("World", inspector), comes_to_rest=comes_to_rest)
         return [inspector.life.start(checks, "check")]
 
     def owner(self, pchannel: str) -> tuple[StreamingNode, Log]:
-        """The node that owns the channel, as the meta store says, and its log. UnavailableError while there is none."""
+        """Return the channel's owner according to the meta store, and its log.
+
+        Raises `UnavailableError` if it has none.
+        """
         item = self.meta_server.state.items.get(owner_key(pchannel))
         record = None if item is None else decode(Pchannel, item.value, item.key)
         for name, process in self.processes.items():
             if record is not None and process.node_id == record.owner and process.streaming is not None:
                 return process.streaming, self._logs[name]
-        raise UnavailableError(f"nobody owns {pchannel}")
+        raise UnavailableError(f"{pchannel} has no owner")
 
     # --- for clients ------------------------------------------------------------------------------------------------
     def addresses(self) -> list[str]:
-        """Of proxies."""
+        """Return the addresses of the proxies."""
         return [name for name, host in self.hosts.items() if host.role == "proxy"]
 
     def rights(self) -> dict[str, Rights]:
-        """What each proxy that lives, be it cut off or paused, would go by if a call came now."""
+        """Return the privileges that each live proxy would enforce now, even if it is partitioned or paused."""
         found = {}
         for name, process in self.processes.items():
             if process.proxy is not None:
@@ -187,7 +189,7 @@ class Cluster:
         return found
 
     def balance(self) -> bool:
-        """Let a streaming node leave as SIGTERM makes it: what it owns moves to others, and it comes back empty."""
+        """Stop a streaming node as SIGTERM does, so that its channels move to others and it restarts without any."""
         names = [name for name, process in self.processes.items() if process.streaming is not None]
         if len(names) < 2:
             return False
@@ -205,7 +207,7 @@ class Cluster:
         self.crash(host)
 
     def _count_moves(self, change: WatchBatch, _: str) -> None:
-        """A channel that is given to another node than before has moved."""
+        """Count the channels that are assigned to a different node than before."""
         for event in change.events:
             if event.item is not None and event.key.startswith(PCHANNELS) and event.key.endswith("/owner"):
                 record = decode(Pchannel, event.item.value, event.key)
@@ -215,7 +217,7 @@ class Cluster:
 
 
 class Inspector:
-    """Somebody who looks at a whole cluster as if it were one process; for `invariants.check_all`."""
+    """Presents the whole cluster as a single process, for `invariants.check_all`."""
 
     running = True
 
@@ -231,33 +233,33 @@ class Inspector:
 
     @property
     def process(self) -> Inspector:
-        """The roles of all processes as one."""
+        """The roles of all processes, combined."""
         return self
 
     @property
     def log(self) -> Inspector:
-        """Logs are read by their owners."""
+        """The log, read through each channel's owner."""
         return self
 
     async def read(self, pchannel: str, after: Position) -> AsyncIterator[tuple[Position, memoryview]]:
-        """By the channel's owner."""
+        """Read the log through the channel's owner."""
         async for one in self._cluster.owner(pchannel)[1].read(pchannel, after):
             yield one
 
     @property
     def leader(self) -> Inspector:
-        """Knows the channels."""
+        """A stand-in for the leader that provides `pchannels`."""
         return self
 
     @property
     def streaming(self) -> Inspector:
-        """Reads of shards go to their owners."""
+        """A stand-in for the streaming node that routes reads to the shards' owners."""
         return self
 
     async def query(self, read: ShardRead) -> Found:
-        """At the shard's owner."""
+        """Query the shard's owner."""
         return await self._cluster.owner(pchannel_of(read.vchannel))[0].query(read)
 
     async def status(self, vchannel: str) -> ShardStatus:
-        """Of the shard's owner."""
+        """Return the shard's status from its owner."""
         return await self._cluster.owner(pchannel_of(vchannel))[0].status(vchannel)

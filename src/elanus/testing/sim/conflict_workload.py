@@ -1,8 +1,7 @@
-"""Clients that write the same few rows, most of the time only where their version is newer than the stored one.
+"""Clients that contend for a few rows, mostly with writes conditional on a newer version.
 
-Each takes the next version, as an event does when it happens, and delivers it a little later, so that versions overtake
-one another. Both fields of such a row always say its version: so the history knows for each of them what a condition
-compares.
+Each client takes the next version number and delivers it after a short delay, so versions arrive out of order. Both
+fields of a row always hold its version, so the history knows for each field which value a condition compares.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from elanus.testing.sim.linearizability import Write
 from elanus.testing.sim.workload import PARTITIONS, THINK_S_MAX, Load, NoAnswer, Record, Site, Worker, register
 
 KEYS: Final = (500, 501, 502)
-"""Nobody else's."""
+"""Keys that no other workload uses."""
 OPERATIONS: Final = 30
 LATE_S_MAX: Final = 0.15
 WEIGHTS: Final = {"raise": 60, "upsert": 6, "delete": 4, "query": 30}
@@ -26,14 +25,14 @@ FIELDS: Final = ("value", "other")
 
 
 class Rival(Worker):
-    """One of them."""
+    """One contending client."""
 
     def __init__(self, site: Site, load: Load, record: Record, chance: random.Random, versions: Iterator[int]) -> None:
         super().__init__(site, load, record, chance, 0)
         self._versions = versions
 
     async def run(self) -> None:
-        """Do as many things as there are to do."""
+        """Run `OPERATIONS` random operations."""
         for _ in range(OPERATIONS):
             kind = self._chance.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
             try:
@@ -56,7 +55,7 @@ class Rival(Worker):
         return {"id": key, "vector": [float(key), 1.0], "value": version, "other": version}
 
     async def do_raise(self) -> None:
-        """Write rows where they are older; the reply says which."""
+        """Write the rows whose stored version is older; the reply says which were written."""
         rows = [self._row(key) for key in self._keys()]
         missing = self._chance.choice((MissingRow.INSERT, MissingRow.INSERT, MissingRow.SKIP))
         await self._site.sleep(self._chance.random() * LATE_S_MAX)

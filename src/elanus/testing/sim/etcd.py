@@ -1,16 +1,16 @@
-"""A simulated etcd as a client of its gRPC interface meets it, with what real ones do that surprises.
+"""A simulated etcd at the gRPC level, including the surprising behavior of real ones.
 
-`EtcdChannel` stands for the gRPC channel of `meta.etcd_client`, so that all of the production client is simulated: its
-receipts, its tokens, what it makes of each error. The surprises are those that `meta/etcd_errors.py` and the head of
-`meta/etcd.py` name:
+`EtcdChannel` replaces the gRPC channel of `meta.etcd_client`, so the simulation covers the whole production client: its
+receipts, its auth tokens and its error handling. The simulated quirks are those described in `meta/etcd_errors.py` and
+`meta/etcd.py`:
 
-- A transaction with puts is refused with "database space exceeded", after it was executed or before; or it is executed
-  and no reply comes (`MetaFaults.full`).
-- One of the members behind the address is cut off from the others (`MetaFaults.alone`) and gets some of the calls. What
-  needs the majority has no answer there; what does not is answered as things were.
-- etcd restarts (`MetaFaults.restarts`): streams end, and tokens with them.
+- A transaction with puts fails with "database space exceeded", either before or after being executed; or it is executed
+  and no reply arrives (`MetaFaults.full`).
+- One member behind the address is partitioned from the others (`MetaFaults.alone`) and receives some of the calls.
+  Calls that need a quorum time out there, and the others return stale data.
+- etcd restarts (`MetaFaults.restarts`), which ends streams and invalidates tokens.
 
-Keys of the store and receipts have one revision, so they share a `State`, where receipts begin with a tilde.
+Store keys and receipts share one revision counter, so they share a `State`, in which receipts start with a tilde.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ from elanus.testing.sim.trace import Trace
 
 OPTIONS: Final = Options(endpoints=("etcd:2379",), prefix="", user="elanus", password="elanus")
 HIDDEN: Final = "~"
-"""First letter of receipts among the store's keys."""
+"""The prefix that distinguishes receipts from the store's keys."""
 _NEWS_S: Final = 0.0005
-"""How long news of a change travels."""
+"""The latency of a watch event."""
 NOBODY: Final = contextvars.Context()
-"""Callbacks in it belong to no process."""
+"""A context whose callbacks belong to no process."""
 _META, _RECEIPT = b"meta/", b"receipt/"
 _TARGETS: Final = {1: (Field.CREATE_REVISION, 5), 2: (Field.MOD_REVISION, 6), 3: (Field.VALUE, 7)}
 _CHANGES_MAX: Final = 64
@@ -62,7 +62,7 @@ Metadata = Sequence[tuple[str, str]]
 
 
 class Alone(NamedTuple):
-    """What a member knows that is cut off, and how likely a call comes to it."""
+    """The stale state of a partitioned member, and the probability that a call reaches it."""
 
     items: Mapping[str, Item]
     revision: int
@@ -70,65 +70,65 @@ class Alone(NamedTuple):
 
 
 def refusal(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
-    """As gRPC raises it."""
+    """Build an etcd error as gRPC raises it."""
     return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), f"etcdserver: {details}")
 
 
 def _name(full: bytes) -> str:
-    """A key of the store, or a receipt."""
+    """Convert an etcd key to the name of a store key or receipt."""
     return full[len(_META) :].decode() if full.startswith(_META) else HIDDEN + full[len(_RECEIPT) :].decode()
 
 
 def full_key(name: str) -> bytes:
-    """As etcd has it."""
+    """Convert the name of a store key or receipt to its etcd key."""
     return _RECEIPT + name[1:].encode() if name.startswith(HIDDEN) else _META + name.encode()
 
 
 def encode_item(item: Item) -> bytes:
-    """As etcd sends it."""
+    """Encode an item in etcd's wire format."""
     key, revisions = chunk(1, full_key(item.key)), integer(2, item.create_revision) + integer(3, item.mod_revision)
     return key + revisions + chunk(5, item.value) + integer(6, item.lease)
 
 
 class Call:
-    """A transaction that a process asks for, which may take the production client several requests."""
+    """One transaction of a process, for which the production client may send several requests."""
 
     def __init__(self) -> None:
         self.times_done = 0
 
 
 CALL: Final[contextvars.ContextVar[Call | None]] = contextvars.ContextVar("call", default=None)
-"""Whose requests are executed now."""
+"""The transaction whose requests are currently executing."""
 
 
 class MetaFaults:
-    """How likely the store misbehaves towards one host now."""
+    """The current probabilities of meta store faults for one host."""
 
     def __init__(self) -> None:
         self.restarts = 0
-        """How often etcd was restarted, as this host sees it."""
+        """The number of etcd restarts, as seen by this host."""
         self.calm()
 
     def calm(self) -> None:
-        """It behaves."""
+        """Clear all faults."""
         self.lost_reply = 0.0
-        """Done, and told late or not at all."""
+        """The transaction is applied, but its reply is late or lost."""
         self.late = 0.0
-        """Done some time after the client has given up."""
+        """The transaction is applied after the client has given up."""
         self.watch_gap = 0.0
         self.cut = False
-        """No way to the store at all."""
+        """The store is unreachable."""
         self.full = 0.0
-        """Refused for want of space, though perhaps executed."""
+        """The transaction fails for lack of space, though it may have been applied."""
         self.alone: Alone | None = None
-        """A member that is cut off from the others, and gets some of the calls."""
+        """A partitioned member that receives some of the calls."""
 
 
 class MetaServer:
-    """State and leases."""
+    """The state and leases of the simulated etcd."""
 
     def __init__(self, chance: random.Random, trace: Trace, found: Callable[[BrokenPromise], None]) -> None:
-        """`found` is told of each lie of a client."""
+        """`found` is called whenever a client reports something untrue."""
         self.found = found
         self.state = State()
         self._encoded: dict[str, tuple[Item, bytes]] = {}
@@ -140,28 +140,28 @@ class MetaServer:
         self._leases: dict[int, tuple[float, asyncio.TimerHandle]] = {}
         self._next_lease = 1
         self._waiting: dict[str, list[asyncio.Future[None]]] = {}
-        """Those that watch, by prefix."""
+        """The waiting watchers, by prefix."""
         self.seen: list[Callable[[WatchBatch, str], None]] = []
-        """Told of every change, and which life of which process made it; '' is no process."""
+        """Callbacks for every change, called with the process incarnation that made it ('' for none)."""
 
     def faults(self, name: str) -> MetaFaults:
-        """What this host meets."""
+        """Return the host's mutable fault rates."""
         return self._faults.setdefault(name, MetaFaults())
 
     def calm(self) -> None:
-        """Behave towards all."""
+        """Restore the quorum and clear the faults of all hosts."""
         self.has_quorum = True
         for faults in self._faults.values():
             faults.calm()
 
     def silence(self, faults: MetaFaults) -> str:
-        """The fault by which a host cannot reach the store now, if there is one."""
+        """Return the fault that keeps a host from reaching the store, or ''."""
         if not self.has_quorum:
             return "meta_no_quorum"
         return "meta_cut" if faults.cut else ""
 
     def execute(self, operations: Sequence[Operation], by: str = "") -> int:
-        """Do all of them at once; the revision. LeaseGoneError."""
+        """Apply the operations atomically and return the revision. Raises `LeaseGoneError` for an expired lease."""
         for operation in operations:
             if isinstance(operation, Put) and operation.lease not in (NO_LEASE, *self._leases):
                 raise LeaseGoneError(f"meta lease {operation.lease} has ended")
@@ -181,18 +181,18 @@ class MetaServer:
         self._wake(keys)
 
     def alone(self, likely: float) -> Alone:
-        """A member that is cut off now."""
+        """Return a member that is partitioned as of now."""
         return Alone(dict(self.state.items), self.state.revision, likely)
 
     def encoded(self, item: Item) -> bytes:
-        """As etcd sends it; most are sent many times."""
+        """Return an item in wire format; cached because most are sent many times."""
         found = self._encoded.get(item.key)
         if found is None or found[0] is not item:
             found = self._encoded[item.key] = (item, encode_item(item))
         return found[1]
 
     async def changed(self, prefix: str) -> None:
-        """Wait for the next revision that changes such a key."""
+        """Wait for the next revision that changes a key with this prefix."""
         one: asyncio.Future[None] = self._loop.create_future()
         self._waiting.setdefault(prefix, []).append(one)
         await one
@@ -205,17 +205,17 @@ class MetaServer:
 
     # --- leases -----------------------------------------------------------------------------------------------------
     def grant(self, ttl_s: float) -> int:
-        """A new lease."""
+        """Create a lease."""
         lease, self._next_lease = self._next_lease, self._next_lease + 1
         self._begin(lease, ttl_s)
         return lease
 
     def _begin(self, lease: int, ttl_s: float) -> None:
-        # In a context of nobody: a lease ends though the life that holds it is paused or dead.
+        # Use a context without a process, so the lease expires even if its holder is paused or dead.
         self._leases[lease] = (ttl_s, self._loop.call_later(ttl_s, self.end, lease, context=NOBODY.copy()))
 
     def keep(self, lease: int) -> int:
-        """Begin its time anew; the seconds it has, 0 when it has ended."""
+        """Renew a lease and return its TTL in seconds, or 0 if it has expired."""
         if lease not in self._leases:
             return 0
         ttl_s, timer = self._leases[lease]
@@ -224,7 +224,7 @@ class MetaServer:
         return math.ceil(ttl_s)
 
     def end(self, lease: int) -> None:
-        """End a lease, now, and delete its keys. An ended one is fine."""
+        """End a lease now and delete its keys. Idempotent."""
         found = self._leases.pop(lease, None)
         if found is None:
             return
@@ -235,13 +235,13 @@ class MetaServer:
             self.execute([Delete(key) for key in sorted(keys)])
 
     def leases_of(self, owners: Sequence[str]) -> list[int]:
-        """Leases under which one of these keys stands."""
+        """Return the leases to which these keys are attached."""
         found = {item.lease for item in self.state.items.values() if item.lease and item.key in owners}
         return sorted(found)
 
 
 class EtcdChannel:
-    """What meets the calls of one process. See the module's head."""
+    """The simulated gRPC channel of one process."""
 
     def __init__(self, server: MetaServer, host: Host) -> None:
         self.server = server
@@ -249,20 +249,20 @@ class EtcdChannel:
         self._faults = server.faults(host.name)
         self._by = "" if host.life is None else host.life.name
 
-    # --- as gRPC has it ---------------------------------------------------------------------------------------------
+    # --- gRPC channel interface -------------------------------------------------------------------------------------
     def get_state(self) -> grpc.ChannelConnectivity:
-        """It is always up; what is not is the member behind it."""
+        """Return READY: faults affect the member behind the channel, never the channel."""
         return grpc.ChannelConnectivity.READY
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing; the channel holds no resources."""
 
     def unary_unary(self, path: str) -> Callable[..., Coroutine[Any, Any, bytes]]:
-        """A call with one reply."""
+        """Return a callable for a unary call."""
         return partial(self._answer, path)
 
     def stream_stream(self, path: str) -> Callable[..., EtcdStream]:
-        """A call with many."""
+        """Return a callable for a streaming call."""
         return partial(EtcdStream, self, path)
 
     # --- unary calls ------------------------------------------------------------------------------------------------
@@ -289,7 +289,7 @@ class EtcdChannel:
         return b""
 
     def check(self) -> None:
-        """Raise in what is left of a dead process."""
+        """Raise `Crashed` if the calling process is dead."""
         life = current_life()
         if life is not None:
             life.check()
@@ -298,30 +298,30 @@ class EtcdChannel:
         return f"{self._host.name}.{self._faults.restarts}"
 
     def knows(self, metadata: Metadata) -> bool:
-        """Whether the token is of this run of etcd."""
+        """Return whether the token was issued since etcd last restarted."""
         return dict(metadata).get("token") == self._token()
 
     def misses(self) -> bool:
-        """Whether changes are gone before a watch was told of them."""
+        """Decide whether changes were compacted before a watch received them."""
         if not self._faults.watch_gap or self.server.chance.random() >= self._faults.watch_gap:
             return False
         self.strike("watch_gap")
         return True
 
     def check_way(self) -> None:
-        """Raise when etcd cannot be reached now."""
+        """Raise if etcd is unreachable."""
         fault = self.server.silence(self._faults)
         if fault:
             self.strike(fault)
             raise refusal(grpc.StatusCode.UNAVAILABLE, "connection refused")
 
     def _alone(self) -> Alone | None:
-        """The member that is cut off, if this call comes to it."""
+        """Return the partitioned member if this call is routed to it."""
         alone = self._faults.alone
         return None if alone is None or self.server.chance.random() >= alone.likely else alone
 
     async def majority(self, timeout: float) -> None:
-        """Wait for its word."""
+        """Time out if this call is routed to the partitioned member."""
         if self._alone() is not None:
             await self._no_majority(timeout)
 
@@ -331,12 +331,12 @@ class EtcdChannel:
         raise refusal(grpc.StatusCode.DEADLINE_EXCEEDED, "request timed out")
 
     def strike(self, fault: str) -> None:
-        """A fault was met."""
+        """Record that a fault took effect."""
         self.server.trace.strike(fault, self._host.role, self._host.name)
 
     # --- reads ------------------------------------------------------------------------------------------------------
     def _range(self, message: Fields, alone: Alone | None) -> bytes:
-        """Of one key or all with a prefix; never in pages."""
+        """Read one key or a prefix, without pagination."""
         state, name = self.server.state, _name(content(message, 1))
         items, revision = (state.items, state.revision) if alone is None else (alone.items, alone.revision)
         if not message.get(2):
@@ -363,8 +363,10 @@ class EtcdChannel:
         raise refusal(grpc.StatusCode.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
 
     async def _transact_alone(self, message: Fields, known: Alone, timeout: float) -> bytes:
-        """A transaction needs the majority unless it only reads, and every read is flagged `serializable`; which is so
-        of one without operations."""
+        """Run a transaction on the partitioned member.
+
+        It needs a quorum unless it contains only `serializable` reads, which includes having no operations.
+        """
         for one in (*contents(message, 2), *contents(message, 3)):
             if not number(fields(content(fields(one), 1)), 7):
                 await self._no_majority(timeout)
@@ -418,7 +420,7 @@ def _operations(requests: Sequence[bytes] | Iterator[bytes]) -> Iterator[Operati
 
 
 class EtcdStream:
-    """A watch, or the renewal of a lease."""
+    """A watch or lease keep-alive stream."""
 
     def __init__(self, channel: EtcdChannel, path: str, metadata: Metadata) -> None:
         self._channel = channel
@@ -429,16 +431,16 @@ class EtcdStream:
         self._is_new = True
 
     async def write(self, request: bytes) -> None:
-        """The one that begins it."""
+        """Accept the request that opens the stream."""
         self._channel.check()
         self._channel.check_way()
         self._request = fields(request if self._path == wire.LEASE_KEEP_ALIVE else content(fields(request), 1))
 
     def cancel(self) -> None:
-        """Whoever reads has gone."""
+        """Do nothing; the reader has gone."""
 
     async def read(self) -> bytes:
-        """The next reply."""
+        """Return the next reply."""
         self._channel.check()
         if self._path == wire.LEASE_KEEP_ALIVE:
             await self._channel.majority(1.0)
@@ -466,11 +468,11 @@ class EtcdStream:
         if self._channel.knows(self._metadata):
             return begun
         self._channel.strike("meta_restart")
-        # Some versions say so of a token that has ended.
+        # Some etcd versions report an expired token this way.
         return begun + integer(4, 1) + chunk(6, b"permission denied")
 
     def _news(self) -> list[bytes]:
-        """Events that were not told yet; none only if there is none."""
+        """Return the next undelivered events; empty only if there are none."""
         events = list[bytes]()
         while not events:
             try:

@@ -1,8 +1,8 @@
-"""Faults: a plan drawn from the seed, and the injector that carries it out.
+"""Fault plans generated from a seed, and the injector that executes them.
 
-A fault is of a kind, on a host, from a moment, for a while, with a strength. A plan is a list of them and can be
-shortened, which is how a failing run is shrunk. Kinds by what they break: the network between processes, the bucket,
-the message broker, the meta store, the disk, the clock, the process itself.
+A fault has a kind, a host, a start time, a duration and a strength. A plan is a list of faults, and a failing run is
+shrunk by removing some of them. The kinds are grouped by what they break: the network between processes, the bucket,
+the message broker, the meta store, the disk, the clock, or the process itself.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ STRENGTH_MAX: Final = 0.6
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """`strength` 0..1: how likely, how long, how far, as the kind has it."""
+    """A scheduled fault. `strength` (0 to 1) scales a probability, delay or distance, depending on the kind."""
 
     kind: str
     host: str
@@ -50,7 +50,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Machines(Protocol):
-    """What the injector works on."""
+    """The simulated infrastructure that the injector acts on."""
 
     trace: Trace
     network: Network
@@ -58,34 +58,36 @@ class Machines(Protocol):
 
     @property
     def bucket(self) -> Bucket | None:
-        """The object store of all, if there is one."""
+        """The shared object store, if any."""
         ...
 
     @property
     def broker(self) -> SimBroker | None:
-        """The message broker that holds the log, if it is on one."""
+        """The message broker that holds the log, if any."""
         ...
 
     @property
     def meta_server(self) -> MetaServer | None:
-        """The meta store of all, if there is one."""
+        """The shared meta store, if any."""
         ...
 
     def crash(self, host: Host, *, power_seed: int | None = None) -> None:
-        """End the host's process; it is started again some time later."""
+        """Kill the host's process and schedule its restart."""
         ...
 
     def lease_keys(self, host: Host) -> Sequence[str]:
-        """Keys that stand under the leases of the host's process."""
+        """Return the keys attached to the leases of the host's process."""
         ...
 
 
 def draw(
     chance: random.Random, kinds: Mapping[str, Sequence[str]], count: int, lasts_s: float, seldom: Sequence[str] = ()
 ) -> tuple[Fault, ...]:
-    """One crash on every host that can crash, and more of any kind that a host can have (`kinds`: host to kinds). Hosts
-    that `seldom` get a message, and seldom store anything, hardly meet what network or bucket do for a second: one of
-    them has such a fault for as long as it lasts, and at its strongest."""
+    """Generate one crash for every host that can crash, plus `count` random faults from `kinds` (host to kinds).
+
+    Hosts in `seldom` rarely receive messages or store objects, so a brief network or bucket fault would hardly affect
+    them. One of them gets such a fault for the whole run, at maximum strength.
+    """
     hosts = sorted(kinds)
     crashes = [_one(chance, "crash", host, lasts_s) for host in hosts if "crash" in kinds[host]]
     offered = sorted({(host, kind) for host in hosts for kind in kinds[host]})
@@ -105,7 +107,7 @@ def _one(chance: random.Random, kind: str, host: str, lasts_s: float) -> Fault:
 
 
 class Injector:
-    """Carries a plan out; `heal` ends everything."""
+    """Executes a fault plan until `heal` is called."""
 
     def __init__(self, machines: Machines, chance: random.Random) -> None:
         self._machines = machines
@@ -113,7 +115,7 @@ class Injector:
         self._healed = False
 
     def begin(self, faults: Sequence[Fault]) -> None:
-        """Schedule all faults, from now on."""
+        """Schedule all faults relative to now."""
         loop = asyncio.get_running_loop()
         for fault in faults:
             loop.call_later(fault.at_s, self._begin, fault, context=contextvars.Context())
@@ -128,7 +130,7 @@ class Injector:
             loop.call_later(fault.for_s, undo, context=contextvars.Context())
 
     def _apply(self, fault: Fault, host: Host) -> Callable[[], None] | None:
-        """Begin the fault; what ends it."""
+        """Start a fault and return the function that ends it, if any."""
         if fault.kind in NETWORK:
             return self._network(fault, host)
         if fault.kind in OBJECTS:
@@ -180,7 +182,7 @@ class Injector:
             return None
         if fault.kind == "broker_copies":
             return _set(broker.trouble(host), "copies", fault.strength)
-        if fault.kind == "broker_losses":  # each ends an owner's term
+        if fault.kind == "broker_losses":  # each loss ends an owner's term
             return _set(broker.trouble(host), "losses", fault.strength / 4)
         whom = [host] if self._chance.random() < 0.5 else [*self._machines.hosts.values()]
         undo = [_set(broker.trouble(one), "away", True, False) for one in whom]
@@ -234,7 +236,7 @@ class Injector:
             life.pause()
             machines.network.paused(host)
             return life.resume
-        # At an arbitrary await of the process, or now if it does nothing.
+        # Kill the process at an arbitrary await, or when the fault ends if it stays idle.
         power_seed = self._chance.getrandbits(32) if fault.kind == "power_cut" else None
         kind = fault.kind
 
@@ -248,7 +250,7 @@ class Injector:
         return lambda: None if self._healed else life.kill()
 
     def heal(self) -> None:
-        """End every fault; hosts that are down come up by themselves."""
+        """End every fault. Hosts that are down restart by themselves."""
         self._healed = True
         machines = self._machines
         machines.network.calm()
@@ -265,6 +267,6 @@ class Injector:
 
 
 def _set(place: object, name: str, value: object, rest: object = 0.0) -> Callable[[], None]:
-    """Set an attribute, and what puts back what it is at rest."""
+    """Set an attribute and return a function that resets it to `rest`."""
     setattr(place, name, value)
     return lambda: setattr(place, name, rest)

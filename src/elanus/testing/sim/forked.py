@@ -1,7 +1,7 @@
-"""Does something in a process of its own, forked from this one, and brings back what came of it.
+"""Runs a function in a forked process and returns its result.
 
-A run makes a whole world of things that point at each other, and to take it apart again costs nearly as much as a tenth
-of the run. A forked process begins with everything that is loaded and warm here, and its end takes nothing apart.
+A simulation builds a large cyclic object graph, and freeing it costs almost a tenth of the run. A forked process starts
+with everything loaded and warm, and exits without freeing anything.
 """
 
 from __future__ import annotations
@@ -19,14 +19,17 @@ from elanus.base.process.parent_death import end_with_parent
 
 
 def settle() -> None:
-    """What is there now stays: no process that is forked from here need look at it again."""
+    """Freeze all existing objects, so that forked processes never scan them for garbage."""
     gc.collect()
     gc.freeze()
 
 
 def apart(work: Callable[[], bytes]) -> tuple[bytes, float]:
-    """What the work gives, and the CPU seconds it took, with those of the fork. Garbage is not collected meanwhile.
-    RuntimeError when it raised, which is told on stderr."""
+    """Run `work` in a forked process with garbage collection off; return its result and CPU seconds, including the
+    fork.
+
+    Raises `RuntimeError` if `work` raised; the traceback goes to stderr.
+    """
     begun_s = time.process_time()
     sys.stdout.flush()
     reading, writing = os.pipe()
@@ -41,12 +44,12 @@ def apart(work: Callable[[], bytes]) -> tuple[bytes, float]:
         given = pipe.read()
     _, status, used = os.wait4(child, 0)
     if code := os.waitstatus_to_exitcode(status):
-        raise RuntimeError(f"a process that was forked to work has ended with status {code}")
+        raise RuntimeError(f"the forked worker process ended with status {code}")
     return given, time.process_time() - begun_s + used.ru_utime + used.ru_stime
 
 
 def _work_and_end(work: Callable[[], bytes], writing: int) -> NoReturn:
-    """Whatever happens, nothing here goes on with what the parent was doing."""
+    """Run `work` in the child and exit, never returning into the parent's code."""
     status = 1
     try:
         gc.disable()

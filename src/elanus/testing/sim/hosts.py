@@ -1,4 +1,4 @@
-"""Simulated machines: a name, a role, a clock that can be stepped, a disk that forgets, and the process now running."""
+"""Simulated hosts, each with a name, a role, a steppable clock, a disk that loses unsynced writes, and a process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _DISK_S_MAX: Final = 0.0005
 
 
 class SimClock:
-    """`runtime.Clock` of one machine: the loop's time, with a wall clock that faults may step."""
+    """The `runtime.Clock` of one host: the loop's time, with a wall clock that faults can step."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -40,7 +40,7 @@ class SimClock:
 
 
 class SimCompute:
-    """`runtime.Compute` without threads: compute gives way, disk calls take time, both as drawn."""
+    """A `runtime.Compute` without threads: computations yield to the loop and disk calls take time, both at random."""
 
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
@@ -63,7 +63,7 @@ class SimCompute:
 
 
 class DiskFaults:
-    """How likely a disk call of a host fails now; the hook of its disk."""
+    """A host's disk hook, which fails calls with the current probabilities."""
 
     def __init__(self, host: Host, chance: random.Random, trace: Trace) -> None:
         self._host = host
@@ -72,7 +72,7 @@ class DiskFaults:
         self.calm()
 
     def calm(self) -> None:
-        """See that none fails."""
+        """Clear all faults."""
         self.full = 0.0
         self.write_error = 0.0
         self.sync_error = 0.0
@@ -98,7 +98,7 @@ class DiskFaults:
 
 
 class Host:
-    """A machine. Its process is begun by `begin` and ended by the life's own end or `end`."""
+    """A simulated machine. `begin` starts its process, which runs until it dies or `end` is called."""
 
     def __init__(self, name: str, role: str, seed: int, trace: Trace) -> None:
         self.name = name
@@ -113,7 +113,7 @@ class Host:
 
     @property
     def is_up(self) -> bool:
-        """Whether a process runs here, be it paused."""
+        """Whether a process exists on this host, even if paused."""
         return self.life is not None
 
     def _install(self, disk: ForgettingDisk) -> None:
@@ -121,7 +121,7 @@ class Host:
         disk.hook = self.disk_faults
 
     def begin(self) -> Life:
-        """A new process, which has nothing but the disk from the one before."""
+        """Start a new process, which inherits only the disk from its predecessor."""
         assert self.life is None, f"{self.name} is running"
         self.lives += 1
         self.life = Life(f"{self.name}.{self.lives}")
@@ -129,7 +129,7 @@ class Host:
         return self.life
 
     def runtime(self, on_exit: OnExit) -> Runtime:
-        """Runtime of the process now running; `on_exit` hears of a task that died."""
+        """Create the runtime of the current process. `on_exit` is called when a task fails."""
         chance = random.Random(f"{self._seed} {self.name} {self.lives}")
 
         def failed(task: str, error: BaseException) -> None:
@@ -140,7 +140,7 @@ class Host:
         )
 
     def end(self, *, power_seed: int | None = None) -> None:
-        """Kill the process; with a seed the machine loses power, and the disk what was not synced."""
+        """Kill the process. With `power_seed`, also cut the power, so that unsynced writes may be lost."""
         if self.life is None:
             return
         life, self.life = self.life, None

@@ -1,21 +1,22 @@
-"""What clients saw, and whether one copy of the data could have shown it.
+"""Checks that the history observed by clients is consistent with a single copy of the data.
 
-Each key is a register that writes set to a value (a delete: to None) and reads show. Every written value is unique, so
-that a read names its write. Times are numbers of a counter that every call's begin and end draw from; a write whose
-outcome is unknown has no end.
+Each key is a register that writes set (a delete sets None) and reads return. Every written value is unique, so a read
+identifies its write. Times come from a logical counter that ticks at the start and end of every call. A write with an
+unknown outcome has no end.
 
-Strong: per key, some order of all writes and Strong reads explains what the reads saw, keeps every call that ended
-before another began in front of it, and takes each unknown write in once or not at all. The search is Wing and Gong's
-with Lowe's memory of visited states ("Testing for linearizability", 2017), made fast by two facts: a read that fits may
-always be taken at once, and an unknown write that no read names may be left out.
+Strong: for each key, there must be an order of all writes and Strong reads that explains the reads, respects real-time
+order, and includes each unknown write at most once. The search is Wing and Gong's algorithm with Lowe's memoization of
+visited states ("Testing for linearizability", 2017). Two facts make it fast: a matching read can always be taken
+immediately, and an unknown write that no read observed can be omitted.
 
-A conditional write sets its value only where that is greater than what is there. One that was told to have written is a
-write that may come only there; one that was told not to is like a read of something else. Then unknown writes that no
-read names count as well, for what others were told.
+A conditional write sets its value only if it is greater than the current one. If it was reported as applied, it can
+only be ordered where the condition holds. If it was reported as skipped, it acts as a read of a value for which the
+condition fails. With conditional writes, unobserved unknown writes must be kept, because they can explain those
+reports.
 
-Weaker levels: what a read saw was written before the read ended, and was not yet overwritten, in every possible order,
-at the moment from which on the level promises to see: the begin of a Session read for the client's own writes, some
-seconds before the begin of a Bounded read for everybody's, none for Eventually.
+Weaker levels: the value read must have been written before the read ended, and must not have been definitely
+overwritten at the time the level guarantees. That is the start of a Session read for the client's own writes, and some
+seconds before the start of a Bounded read for all writes. Eventually guarantees no such time.
 """
 
 from __future__ import annotations
@@ -38,8 +39,11 @@ class Inconsistent(BrokenPromise):
 
 @dataclass(slots=True)
 class Write:
-    """A write of one key. `ended` is FOREVER while its outcome is unknown. `missing` is set of a conditional one: what
-    it does where there is no value."""
+    """A write of one key.
+
+    `ended` is `FOREVER` while the outcome is unknown. `missing` is set for a conditional write and says what it does if
+    the key has no value.
+    """
 
     client: str
     key: int
@@ -52,7 +56,7 @@ class Write:
 
 @dataclass(slots=True)
 class Read:
-    """What a read saw under one key; `level` in Milvus's words."""
+    """The value that a read returned for one key; `level` is the name of its Milvus consistency level."""
 
     client: str
     key: int
@@ -65,56 +69,58 @@ class Read:
 
 @dataclass(slots=True)
 class Register:
-    """Everything about one key."""
+    """The history of one key."""
 
     writes: list[Write] = field(default_factory=list)
     reads: list[Read] = field(default_factory=list)
     skipped: list[Write] = field(default_factory=list)
-    """Conditional writes that were told to have written nothing."""
+    """Conditional writes that were reported as skipped."""
 
     def candidates(self, value: int | None, before: int) -> list[Write | None]:
-        """The writes that may have left `value`, begun before that time; None is the state at the start."""
+        """Return the writes of `value` that began before `before`; None stands for the initial state."""
         found: list[Write | None] = [one for one in self.writes if one.value == value and one.begun < before]
         return [None, *found] if value is None else found
 
     def possible(self, value: int | None, before: int, newer: Sequence[Write]) -> bool:
-        """Whether a read that ended at `before`, and must reflect the writes in `newer`, may have seen `value`: one of
-        its writes did not surely end before any of those began."""
+        """Return whether a read that ended at `before` and must reflect the writes in `newer` could return `value`.
+
+        It could if some write of `value` did not end before any write in `newer` began.
+        """
         latest = max((one.begun for one in newer), default=0)
         return any((0 if one is None else one.ended) >= latest for one in self.candidates(value, before))
 
 
 class ClientHistory:
-    """Calls of all clients, by key."""
+    """The calls of all clients, by key."""
 
     def __init__(self) -> None:
         self.registers: dict[int, Register] = defaultdict(Register)
         self._now = 0
 
     def tick(self) -> int:
-        """The next moment."""
+        """Advance the logical clock and return it."""
         self._now += 1
         return self._now
 
     def wrote(self, write: Write) -> None:
-        """A write has begun."""
+        """Record the start of a write."""
         self.registers[write.key].writes.append(write)
 
     def withdraw(self, write: Write) -> None:
-        """The write was refused: it never was."""
+        """Remove a write that was rejected."""
         self.registers[write.key].writes.remove(write)
 
     def skip(self, write: Write) -> None:
-        """The write was conditional, and nothing was written."""
+        """Mark a conditional write as skipped."""
         self.withdraw(write)
         self.registers[write.key].skipped.append(write)
 
     def read(self, read: Read) -> None:
-        """A read has ended."""
+        """Record a completed read."""
         self.registers[read.key].reads.append(read)
 
     def bounds(self, keys: Iterable[int], begun: int, ended: int) -> tuple[int, int]:
-        """Least and most number of these keys that a Strong read of that time may count."""
+        """Return the minimum and maximum count of these keys that a Strong read in this interval may return."""
         least = most = 0
         for key in keys:
             register = self.registers.get(key)
@@ -128,7 +134,7 @@ class ClientHistory:
 
 
 def check(history: ClientHistory, bounded_s: float) -> None:
-    """Raise Inconsistent unless every read kept its level's promise. `bounded_s`: how far Bounded may lag."""
+    """Raise `Inconsistent` unless every read satisfied its consistency level. Bounded may lag by `bounded_s`."""
     for key, register in sorted(history.registers.items()):
         for read in register.reads:
             if not register.possible(read.value, read.ended, _promised(register, read, bounded_s)):
@@ -140,7 +146,7 @@ def check(history: ClientHistory, bounded_s: float) -> None:
 
 
 def _promised(register: Register, read: Read, bounded_s: float) -> list[Write]:
-    """The writes that the read's level promises to show, or something newer."""
+    """Return the writes that the read must reflect at its consistency level."""
     done = [one for one in register.writes if one.ended < read.begun]
     match read.level:
         case "STRONG":
@@ -158,7 +164,7 @@ def _told(read: Read) -> str:
 
 def _why(register: Register, read: Read) -> str:
     if not register.candidates(read.value, read.ended):
-        return "nobody had written that"
+        return "that value had not been written"
     after = [f"{one.value} at {one.begun}..{one.ended}" for one in register.writes if one.ended < read.begun]
     return f"it was overwritten: {after[-3:]}"
 
@@ -179,21 +185,21 @@ class _Step:
     missing: MissingRow | None = None
 
     def fits(self, there: int | None) -> bool:
-        """Whether it may come where this is the value."""
+        """Return whether this step can come next when the current value is `there`."""
         if self.missing is None:
             return not self.is_read or self.value == there
         return is_greater(self.missing, self.value, there) != self.is_read
 
 
 def is_greater(missing: MissingRow, value: int | None, there: int | None) -> bool:
-    """Whether a conditional write of `value` is carried out."""
+    """Return whether a conditional write of `value` is applied."""
     if there is None or value is None:
         return missing is MissingRow.INSERT
     return value > there
 
 
 def explained(writes: Sequence[Write], reads: Sequence[Read], skipped: Sequence[Write] = ()) -> bool:
-    """Whether one order of the writes explains the reads, and what conditional writes were told."""
+    """Return whether some order of the writes explains the reads and the outcomes of conditional writes."""
     named = {read.value for read in reads}
     all_count = bool(skipped) or any(one.missing is not None for one in writes)
     steps = [
@@ -222,7 +228,7 @@ def explained(writes: Sequence[Write], reads: Sequence[Read], skipped: Sequence[
 
 
 def _absorb(steps: Sequence[_Step], done: int, value: int | None) -> tuple[int, list[int]]:
-    """Take every read that fits now; then the writes that may come next."""
+    """Take every read that matches now; return the new `done` mask and the writes that may come next."""
     while True:
         taken = done
         ready: list[int] = []
@@ -240,7 +246,7 @@ def _absorb(steps: Sequence[_Step], done: int, value: int | None) -> tuple[int, 
                 taken |= 1 << number
             else:
                 ready.append(number)
-        # A step may be next only if no other one had ended before it began.
+        # A step can be next only if no other pending step ended before it began.
         if taken == done:
             return done, [number for number in ready if steps[number].begun < horizon]
         done = done | _allowed(steps, taken & ~done, horizon)
@@ -257,5 +263,5 @@ def _allowed(steps: Sequence[_Step], chosen: int, horizon: int) -> int:
 
 
 def _first_open(done: int) -> int:
-    """Number of the first step that is not done."""
+    """Return the index of the first step that is not done."""
     return (~done & done + 1).bit_length() - 1

@@ -1,20 +1,19 @@
-"""An event loop in virtual time for many simulated processes at once.
+"""A virtual-time event loop that runs many simulated processes.
 
-Theory. Every callback carries the context it was scheduled in, and the context names the life (one run of one process)
-it belongs to. So one loop can run all processes and still stop one: callbacks of a paused life are parked until it goes
-on, those of a dead one are dropped. A life with a fuse dies after so many more of its callbacks, which is to say at an
-arbitrary await.
+Every callback carries the context in which it was scheduled, and the context identifies its `Life` (one incarnation of
+one process). One loop can therefore run all processes and still stop one of them: callbacks of a paused process are
+parked until it resumes, and those of a dead process are dropped. A process with a fuse dies after a given number of its
+callbacks, that is, at an arbitrary await.
 
-A kill closes the life's coroutines in the order of their creation. Their `finally` blocks run, as Python insists, but
-reach nothing: the life is dead before the first is closed, so that whatever they schedule is dropped, and every door
-and port they could call asks `Life.check` first.
+A kill closes the process's coroutines in creation order. Python still runs their `finally` blocks, but these have no
+effect: the process is marked dead before the first one is closed, so anything they schedule is dropped, and every
+runtime or storage call checks `Life.check` first.
 
-Time stands still while anything can run and jumps to the next timer when nothing can. Nothing here depends on hash
-order, object addresses or the wall clock.
+Time stands still while any callback is ready, and then jumps to the next timer. Nothing here depends on hash order,
+object addresses or the wall clock.
 
-A run is some ten thousands of callbacks, each of which does little, so that the loop itself is a good part of its cost:
-handles are as small as they can be, and a `nap` wakes its task by the timer itself, where `asyncio.sleep` has a timer
-resolve a future and the future wake the task.
+A run consists of tens of thousands of tiny callbacks, so the loop itself is a large part of its cost. Handles are
+therefore minimal, and `nap` wakes its task directly from the timer, whereas `asyncio.sleep` goes through a future.
 """
 
 from __future__ import annotations
@@ -36,21 +35,21 @@ _TASKS_BEFORE_SWEEP: Final = 64
 
 
 class Crashed(BaseException):
-    """This process is no more. Not an Exception: no code under test may catch it."""
+    """The simulated process is dead. Not an `Exception`, so that code under test does not catch it."""
 
 
 class State(IntEnum):
-    """What becomes of a life's callbacks."""
+    """The state of a process, which determines how its callbacks are handled."""
 
     RUNNING = 0
     FUSED = 1
-    """Runs; some callbacks later it dies."""
+    """Running, but dies after a set number of callbacks."""
     PAUSED = 2
     DEAD = 3
 
 
 class Handle:
-    """A callback that is to run, as asyncio's own handles are seen from outside."""
+    """A scheduled callback with the public interface of `asyncio.Handle`."""
 
     __slots__ = ("arguments", "callback", "context", "is_cancelled")
 
@@ -63,16 +62,16 @@ class Handle:
         self.is_cancelled = False
 
     def cancel(self) -> None:
-        """See that it does not run."""
+        """Prevent the callback from running."""
         self.is_cancelled = True
 
     def cancelled(self) -> bool:
-        """Whether it was told so."""
+        """Return whether the callback was cancelled."""
         return self.is_cancelled
 
 
 class Nap:
-    """Wakes the one task that awaits it, some time later; what a task asks of a future, and no more."""
+    """A timer that wakes the one task awaiting it; implements only the part of a future that tasks use."""
 
     __slots__ = ("_asyncio_future_blocking", "_cancelled", "_handle", "_loop", "_seconds", "_wake")
 
@@ -90,16 +89,16 @@ class Nap:
         self.result()
 
     def get_loop(self) -> SimLoop:
-        """Of the task."""
+        """Return the task's loop."""
         return self._loop
 
     def add_done_callback(self, wake: Callable[[Any], object], *, context: contextvars.Context) -> None:
-        """The task waits."""
+        """Start the timer that wakes the task."""
         self._wake = (wake, context)
         self._handle = self._loop.timer(self._seconds, Handle(wake, (self,), context))
 
     def cancel(self, msg: object = None) -> bool:
-        """Wake it now, with a cancellation."""
+        """Wake the task now with a cancellation."""
         handle = self._handle
         if self._cancelled or handle is None or handle.is_cancelled or self._wake is None:
             return False
@@ -109,15 +108,15 @@ class Nap:
         return True
 
     def result(self) -> None:
-        """What the task is told when it wakes."""
-        # Whoever wakes has been woken: it cannot be cancelled here any more.
+        """Raise `CancelledError` in the woken task if it was cancelled."""
+        # The task is awake, so it can no longer be cancelled here.
         self._wake = None
         if self._cancelled:
             raise asyncio.CancelledError
 
 
 def nap(seconds: float) -> Awaitable[None]:
-    """`asyncio.sleep` on this loop."""
+    """Return a cheaper equivalent of `asyncio.sleep` for this loop."""
     if seconds <= 0:
         return asyncio.sleep(0)
     loop = asyncio.get_running_loop()
@@ -126,7 +125,7 @@ def nap(seconds: float) -> Awaitable[None]:
 
 
 class Life:
-    """One run of one simulated process."""
+    """One incarnation of a simulated process."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -140,16 +139,16 @@ class Life:
         self._sweep_at = _TASKS_BEFORE_SWEEP
 
     def check(self) -> None:
-        """Raise `Crashed` in what is left of a dead process."""
+        """Raise `Crashed` if the process is dead."""
         if self.state is State.DEAD:
             raise Crashed(self.name)
 
     def start(self, coroutine: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """A task that belongs to this life."""
+        """Start a task that belongs to this process."""
         return asyncio.get_running_loop().create_task(coroutine, name=name, context=self.context.copy())
 
     def adopt(self, task: asyncio.Task[Any]) -> None:
-        """A task was made in this life's context."""
+        """Register a task that was created in this process's context."""
         if self.state is State.DEAD:
             _close(task, self.context)
             return
@@ -160,12 +159,12 @@ class Life:
 
     # --- stopping ---------------------------------------------------------------------------------------------------
     def pause(self) -> None:
-        """Stop as SIGSTOP does: the world goes on, timers become due, nothing here runs."""
+        """Pause as SIGSTOP does: time passes and timers expire, but nothing in this process runs."""
         if self.state in (State.RUNNING, State.FUSED):
             self.state = State.PAUSED
 
     def resume(self) -> None:
-        """Go on; everything that became due meanwhile runs now."""
+        """Resume and run everything that became due during the pause."""
         if self.state is State.PAUSED:
             self.state = State.RUNNING
             loop = asyncio.get_running_loop()
@@ -174,13 +173,13 @@ class Life:
             self._parked = []
 
     def light_fuse(self, callbacks: int) -> None:
-        """Die after so many more callbacks."""
+        """Die after this many more callbacks."""
         if self.state is State.RUNNING:
             self._fuse = callbacks
             self.state = State.FUSED
 
     def kill(self) -> None:
-        """End as SIGKILL does."""
+        """Kill the process as SIGKILL does."""
         if self.state is State.DEAD:
             return
         self.state = State.DEAD
@@ -193,7 +192,7 @@ class Life:
         self.on_death = []
 
     def takes(self, handle: Handle) -> bool:
-        """Whether a callback of this life, which is not simply running, runs now."""
+        """Return whether a callback of this fused or paused process runs now; park it if paused."""
         if self.state is State.FUSED:
             self._fuse -= 1
             if self._fuse >= 0:
@@ -209,13 +208,13 @@ def _close(task: asyncio.Task[Any], context: contextvars.Context) -> None:
     if task.done() or coroutine is None or getattr(coroutine, "cr_running", False):
         return
     setattr(task, "_log_destroy_pending", False)  # noqa: B010 - it ends here, though never run to its end
-    # Whatever the closed coroutine raises, or still wants to await, is part of its death: nobody is left to hear of it.
+    # Ignore anything the closed coroutine raises or tries to await: its process is dead.
     with suppress(Exception, Crashed):
         context.copy().run(_end, coroutine)
 
 
 def _end(coroutine: Any) -> None:
-    """Close a coroutine. One that has not begun may have been given others to await, which end with it."""
+    """Close a coroutine. If it never started, also close the coroutines that were passed to it."""
     if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
         for held in tuple(coroutine.cr_frame.f_locals.values()):
             if inspect.iscoroutine(held):
@@ -227,12 +226,12 @@ _LIFE: Final[contextvars.ContextVar[Life | None]] = contextvars.ContextVar("life
 
 
 def current_life() -> Life | None:
-    """The life whose code is running; None outside all processes."""
+    """Return the process whose code is running, or None outside all processes."""
     return _LIFE.get()
 
 
 class _Reporting:
-    """Hands what a callback raises to the loop's handler, as asyncio's own handles do."""
+    """Passes a callback's exception to the loop's exception handler, as asyncio's handles do."""
 
     def __init__(self, loop: SimLoop) -> None:
         self._loop = loop
@@ -248,7 +247,7 @@ class _Reporting:
 
 
 class SimLoop(asyncio.BaseEventLoop):
-    """See the module's head. One run, one loop."""
+    """The event loop of one simulation run."""
 
     _ready: deque[Handle]
     _stopping: bool
@@ -260,7 +259,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self._timer_count = 0
         self._reporting = _Reporting(self)
         self.steps = 0
-        """Callbacks run so far."""
+        """The number of callbacks run so far."""
 
     def time(self) -> float:
         return self._now_s
@@ -273,7 +272,7 @@ class SimLoop(asyncio.BaseEventLoop):
         return task
 
     def put_back(self, handles: list[Handle]) -> None:
-        """Let parked callbacks run next, in their order."""
+        """Queue parked callbacks to run, in their original order."""
         self._ready.extend(handles)
 
     def call_soon(  # type: ignore[override]
@@ -294,24 +293,24 @@ class SimLoop(asyncio.BaseEventLoop):
         return self._timer_at(when, Handle(callback, args, contextvars.copy_context() if context is None else context))
 
     def timer(self, delay: float, handle: Handle) -> Handle:
-        """Let the handle run some seconds from now."""
+        """Schedule the handle to run after `delay` seconds."""
         return self._timer_at(self._now_s + delay, handle)
 
     def _timer_at(self, when: float, handle: Handle) -> Handle:
-        # Numbered, so that timers of equal time fire in the order they were set, and tuples are compared in C.
+        # The counter fires equal timers in creation order and keeps tuple comparison in C.
         self._timer_count += 1
         heapq.heappush(self._timers, (when, self._timer_count, handle))
         return handle
 
     def _run_once(self) -> None:
-        """Run until stopped: a turn of the loop costs less than asyncio's call of it."""
+        """Run until stopped, because asyncio's per-iteration overhead exceeds the cost of an iteration."""
         while True:
             self._turn()
             if self._stopping:
                 return
 
     def _turn(self) -> None:
-        """What can run now, or at the next timer."""
+        """Run the ready callbacks, advancing to the next timer if there are none."""
         ready, timers = self._ready, self._timers
         if not ready:
             while timers and timers[0][2].is_cancelled:
@@ -323,7 +322,7 @@ class SimLoop(asyncio.BaseEventLoop):
             ready.append(heapq.heappop(timers)[2])
         left = len(ready)
         while left:
-            # Entered again only after a callback that raised.
+            # Re-entered only after a callback has raised.
             with self._reporting:
                 while left:
                     left -= 1
@@ -337,14 +336,17 @@ class SimLoop(asyncio.BaseEventLoop):
                         context.run(handle.callback, *handle.arguments)
 
     def _write_to_self(self) -> None:
-        raise AssertionError("a thread calls into a simulated world")
+        raise AssertionError("a thread called into the simulation")
 
     def _process_events(self, event_list: object) -> None:
         return
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
-        """Close a forgotten generator in the life that forgot it; a dead one's is just let go. So is one in the middle
-        of a step: only a kill leaves it there, and it may be forgotten some time later."""
+        """Close an abandoned async generator in the process that abandoned it.
+
+        The generator is just dropped if the process is dead, or if it is in the middle of a step. Only a kill leaves it
+        there, and it may be finalized much later.
+        """
         life = _LIFE.get()
         if not self.is_closed() and not agen.ag_running and (life is None or life.state is not State.DEAD):
             self.create_task(agen.aclose())

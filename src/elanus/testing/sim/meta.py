@@ -1,11 +1,11 @@
-"""The metadata store of a simulated cluster: one state for all hosts; clients that lose answers, leases, the quorum.
+"""The meta store of a simulated cluster: one shared state, and clients that lose replies, leases and the quorum.
 
-The state is `meta.state.State`, as every MetaStore has it. A client is the production one on a simulated etcd
-(`sim.etcd`). In front of it each call travels, and may meet what no client can mend: a transaction whose answer is
-lost, or that lands after its client gave up, is OutcomeUnknownError. Leases end by the server's clock, or early.
+The state is a `meta.state.State`, as in every `MetaStore`. Each client is the production client on a simulated etcd
+(`sim.etcd`). A wrapper adds latency and the faults that no client can hide: a transaction whose reply is lost, or that
+is applied after its client gave up, raises `OutcomeUnknownError`. Leases expire by the server's clock, or early.
 
-What the production client says is compared with what the server did: a transaction that it calls done was done once,
-one that it calls not done was not, and what it reads was true at some moment of the call.
+The production client's results are checked against what the server did: a transaction reported as applied was applied
+exactly once, one reported as not applied was not applied, and a read was current at some point during the call.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ TRAVEL_S: Final = (0.0002, 0.001)
 PATIENCE_S: Final = 2.0
 LATE_S_MAX: Final = 3.0
 LOST: Final = 0.7
-"""Of the answers that do not come at once; the others come late."""
+"""The fraction of disturbed replies that are lost; the rest arrive late."""
 
 
 def _changed_at(item: Item | None) -> int:
@@ -47,7 +47,7 @@ def _changed_at(item: Item | None) -> int:
 
 
 class MetaClient:
-    """`store.MetaStore` of one process: `store` is the production client, which mutants replace."""
+    """The `store.MetaStore` of one process. `store` is the production client, which mutation tests replace."""
 
     def __init__(self, server: MetaServer, host: Host, runtime: Runtime) -> None:
         self._server = server
@@ -57,7 +57,7 @@ class MetaClient:
         self._closed = False
         self.store = EtcdMetaStore(runtime, OPTIONS, lambda *_: cast("grpc.aio.Channel", EtcdChannel(server, host)))
 
-    # --- the way there and back -------------------------------------------------------------------------------------
+    # --- latency and faults -----------------------------------------------------------------------------------------
     async def _travel(self) -> None:
         if self._closed:
             raise UnavailableError("the meta store is closed")
@@ -68,7 +68,7 @@ class MetaClient:
             life.check()
 
     async def _reach(self) -> None:
-        """To the store; UnavailableError when nobody answers there."""
+        """Simulate the trip to the store. Raises `UnavailableError` if it is unreachable."""
         await self._travel()
         fault = self._server.silence(self._faults)
         if fault:
@@ -85,7 +85,7 @@ class MetaClient:
             return True
         return False
 
-    # --- verbs ------------------------------------------------------------------------------------------------------
+    # --- operations -------------------------------------------------------------------------------------------------
     async def get(self, key: str) -> Item | None:
         await self._reach()
         state = self._server.state
@@ -127,7 +127,7 @@ class MetaClient:
         return result
 
     async def _told(self, compares: Sequence[Compare], operations: Sequence[Operation]) -> TransactionResult:
-        """By the production client, which must tell the truth."""
+        """Run a transaction through the production client and verify the outcome it reports."""
         call = Call()
         CALL.set(call)
         try:
@@ -142,7 +142,7 @@ class MetaClient:
         return result
 
     def _compare(self, call: Call, operations: Sequence[Operation], told: Sequence[int]) -> None:
-        """How often the transaction was done, with how often that may be after what its caller is told."""
+        """Check that the number of times the transaction was applied is one that the reported outcome allows."""
         if call.times_done not in told:
             words = f"told to be done {' or '.join(map(str, told))} times, and was {call.times_done} times"
             keys = ",".join(operation.key for operation in operations)

@@ -1,12 +1,12 @@
-"""The simulated network: every message is bytes, takes time, and may be lost, doubled, overtaken or cut off.
+"""The simulated network. Every message is serialized and delayed, and may be lost, duplicated, reordered or blocked.
 
-What a caller may conclude is what gRPC lets it conclude. A call that met no listener, or no way to connect, was surely
-not delivered: UnavailableError. A call whose connection broke, by a lost message in either direction or by the end of
-the process that worked on it, may have been carried out: ReplyLostError. A silent peer (paused, or behind a cut)
-is given up after `SILENCE_S`; a living peer is waited for as long as it works.
+Callers learn only what gRPC would tell them. A call that found no listener or could not connect was definitely not
+delivered and raises `UnavailableError`. A call whose connection broke, through a lost message in either direction or
+the death of the server, may have been executed and raises `ReplyLostError`. A silent (paused or partitioned) peer times
+out after `SILENCE_S`; a live peer is awaited for as long as it works.
 
-A doubled request is carried out twice, except for writes: no transport of ours sends one a second time, and a network
-that did so by itself would be at the fault, not the roles.
+A duplicated request is executed twice, except for writes: our transports never resend those, so a duplicate would be a
+bug in the network and not in the roles.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ CONNECT_S: Final = 0.2
 
 
 class Weather:
-    """What the network does to messages from or to one host now."""
+    """The current network faults for messages from or to one host."""
 
     def __init__(self) -> None:
         self.calm()
 
     def calm(self) -> None:
-        """Nothing."""
+        """Clear all faults."""
         self.loss = 0.0
         self.double = 0.0
         self.reorder = 0.0
@@ -50,7 +50,7 @@ class Weather:
 
 
 class _Endpoint:
-    """What a life offers at an address."""
+    """The methods that a process serves at an address."""
 
     def __init__(self, host: Host, life: Life, offered: Mapping[type, object]) -> None:
         self.host = host
@@ -62,7 +62,7 @@ class _Endpoint:
 
 
 class _Call:
-    """A call on its way: who waits, and for whom."""
+    """A call in flight, with its caller and server."""
 
     __slots__ = ("answer", "caller", "life", "server", "serving")
 
@@ -74,18 +74,18 @@ class _Call:
         self.serving: asyncio.Task[None] | None = None
 
     def cancel(self) -> None:
-        """End the work at the server."""
+        """Cancel the handler on the server."""
         if self.serving is not None:
             self.serving.cancel()
 
     def fail(self, error: ElanusError) -> None:
-        """Give the call up."""
+        """Fail the call with this error."""
         if not self.answer.done():
             self.answer.set_exception(error)
 
 
 class Network:
-    """All hosts and what lies between them."""
+    """The network between all hosts."""
 
     def __init__(self, chance: random.Random, trace: Trace) -> None:
         self._loop = asyncio.get_running_loop()
@@ -97,20 +97,20 @@ class Network:
         self._due: dict[tuple[str, str], float] = {}
         self._weather: dict[str, Weather] = {}
         self.cuts: dict[tuple[str, str], str] = {}
-        """(from host, to host) to the fault that keeps messages from passing."""
+        """The blocked links: (source host, target host) to the fault that blocks the link."""
         self.failed: list[Exception] = []
-        """What calls raised that none may raise: what is no ElanusError, and broken invariants."""
+        """Errors that no call may raise: anything but an `ElanusError`, and broken invariants."""
 
     def later(self, delay_s: float, step: Callable[[], None]) -> None:
-        """Do something after a while, whatever becomes of the process that asks."""
+        """Run `step` after a delay, even if the calling process is paused or dies."""
         self._loop.call_later(delay_s, step, context=contextvars.Context())
 
     def weather(self, name: str) -> Weather:
-        """What messages from and to this host meet."""
+        """Return the host's mutable network faults."""
         return self._weather.setdefault(name, Weather())
 
     def serve(self, host: Host, offered: Mapping[type, object], address: str) -> None:
-        """Offer these roles at an address until the process ends."""
+        """Serve these roles at an address until the process ends."""
         life = host.life
         assert life is not None
         endpoint = self._endpoints[address] = _Endpoint(host, life, offered)
@@ -123,7 +123,7 @@ class Network:
             self._break(call, self._chance.random() * 0.01, "the connection was lost")
 
     async def withdraw(self, host: Host) -> None:
-        """The host's process stops listening, and calls under way end within the grace."""
+        """Stop listening, and wait up to `GRACE_S` for the process's running calls."""
         for address in [one for one, endpoint in self._endpoints.items() if endpoint.life is host.life]:
             del self._endpoints[address]
         served = [call for call in self._calls.values() if call.server is not None and call.server.life is host.life]
@@ -131,7 +131,7 @@ class Network:
             await asyncio.wait(under_way, timeout=GRACE_S)
 
     def paused(self, host: Host) -> None:
-        """The host has fallen silent: those who wait for it give up after a while, if it stays so."""
+        """Time out the calls waiting for a paused host, unless it resumes in time."""
         for call in [one for one in self._calls.values() if one.server is not None and one.server.host is host]:
             self._break_if_silent(call, host)
 
@@ -148,14 +148,14 @@ class Network:
         self._loop.call_later(after_s, call.fail, ReplyLostError(why), context=call.life.context)
 
     def calm(self) -> None:
-        """Every message passes from now on."""
+        """Clear all network faults."""
         self.cuts.clear()
         for weather in self._weather.values():
             weather.calm()
 
     # --- calls ------------------------------------------------------------------------------------------------------
     async def call(self, caller: Host, address: str, name: str, request: bytes) -> tuple[bool, bytes]:
-        """Send a request and wait: whether it succeeded, and the bytes of its result or error."""
+        """Send a request and return whether it succeeded, with the encoded result or error."""
         life = current_life()
         assert life is not None
         life.check()
@@ -165,11 +165,11 @@ class Network:
         try:
             endpoint = self._endpoints.get(address)
             if endpoint is None:
-                self._refuse(call, f"nobody listens at {address}")
+                self._refuse(call, f"no process is listening at {address}")
             elif (caller.name, endpoint.host.name) in self.cuts and self._chance.random() < 0.3:
                 self._strike(self.cuts[caller.name, endpoint.host.name], caller, endpoint.host)
                 self._loop.call_later(
-                    CONNECT_S, call.fail, UnavailableError(f"no way to {address}"), context=life.context
+                    CONNECT_S, call.fail, UnavailableError(f"no route to {address}"), context=life.context
                 )
             else:
                 call.server = endpoint
@@ -183,7 +183,7 @@ class Network:
             self._calls.pop(number, None)
 
     def _abandon(self, call: _Call, name: str) -> None:
-        """The caller waits no more: what only reads, and what a client asked for, ends at the other side too."""
+        """Propagate a caller's cancellation to the server, for read-only calls and client calls."""
         server = call.server
         if server is not None and (server.calls[name][0].traits.reads or name.startswith("Frontend.")):
             self._loop.call_later(LATENCY_S_MAX, call.cancel, context=server.life.context)
@@ -225,7 +225,7 @@ class Network:
             if isinstance(error, InvariantError):
                 self.failed.append(error)
         except Exception as error:
-            # No call may end so; a dead process's ends however it likes.
+            # No call may fail this way, unless its process is dead.
             if endpoint.life.state is not State.DEAD:
                 self.failed.append(error)
                 self._break(call, LATENCY_S_MAX, f"{name} failed")
@@ -238,7 +238,7 @@ class Network:
         if delay_s is None:
             self._break(call, SILENCE_S * self._chance.random(), f"the reply of {name} was lost")
             return
-        call.server = None  # What is on its way arrives, whatever becomes of its sender.
+        call.server = None  # A message in flight arrives even if its sender dies.
         self._loop.call_later(delay_s, self._answer, call, (good, reply), context=call.life.context)
 
     @staticmethod
@@ -246,9 +246,9 @@ class Network:
         if not call.answer.done():
             call.answer.set_result(reply)
 
-    # --- what a message meets ---------------------------------------------------------------------------------------
+    # --- message faults ---------------------------------------------------------------------------------------------
     def _passage(self, source: Host, target: Host) -> float | None:
-        """How long a message takes; None when it is lost."""
+        """Return a message's latency, or None if it is lost."""
         link = (source.name, target.name)
         if link in self.cuts:
             self._strike(self.cuts[link], source, target)
@@ -292,23 +292,23 @@ class SimTransport:
         self._served = 0
 
     async def serve(self, offered: Mapping[type, object]) -> str:
-        """Offer roles to other processes; the address. A new life has a new one."""
+        """Serve roles to other processes and return the address, which differs for each incarnation."""
         self._served += 1
         address = f"{self._host.name}:{self._host.lives}.{self._served}"
         self._network.serve(self._host, offered, address)
         return address
 
     def connect(self, address: str, protocol: type[T]) -> T:
-        """The role as seen from here: calls go through the codec and the network."""
+        """Return a stub whose calls go through the codec and the network."""
         return cast("T", _Remote(self._network, self._host, address, protocol))
 
     async def close(self) -> None:
-        """Stop listening and let calls under way end."""
+        """Stop listening and let running calls finish."""
         await self._network.withdraw(self._host)
 
 
 class _Remote:
-    """A role at an address; offers exactly the protocol's calls."""
+    """A stub for a role at an address, with exactly the protocol's methods."""
 
     def __init__(self, network: Network, host: Host, address: str, protocol: type) -> None:
         for name, method in methods(protocol).items():

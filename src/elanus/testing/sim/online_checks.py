@@ -1,14 +1,14 @@
-"""Promises about the meta store and the bucket that must hold at every moment, looked at as things change.
+"""Guarantees about the meta store and the bucket that must always hold, checked on every change.
 
-T8: whoever was deposed changes nothing. A shard's pointer is moved by the owner of its channel or by the elected
-coordinator, the start of replay by the owner, everything else by the elected coordinator; who that is, the meta store
-itself says at the moment of the change, however long the change was on its way. Announcements, node ids and
-candidacies are everybody's. While nothing runs, the operator's commands may change all.
+T8: a former leader or owner changes nothing. Only the channel's owner or the elected coordinator may move a shard's
+pointer, the owner moves the replay position, and the elected coordinator changes everything else. The meta store's
+state at the time of the change decides who these are, however long the request was in flight. Any process may write
+node registrations, node ids and candidacies. While no node is running, operator commands may change anything.
 
-T9: a committed manifest names only objects that are there, and nothing is deleted that the newest manifest of its
-shard names, or the one before.
+T9: a committed manifest references only existing objects, and no object referenced by a shard's latest two manifests is
+deleted.
 
-What is found is told at once and not raised: the process that did it may be on its way elsewhere.
+Violations are reported through a callback instead of being raised, because the offending process may have moved on.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from elanus.testing.history import BrokenPromise
 from elanus.testing.sim.bucket import Bucket
 
 NOBODY: Final = ""
-"""Who changes the meta store when a lease ends."""
+"""The author of the changes caused by a lease expiry."""
 OPERATOR: Final = "operator"
-"""The machine on which commands run."""
+"""The host on which operator commands run."""
 
 
 class Onlooker:
-    """See the module's head. `found` is told of each broken promise."""
+    """Checks T8 and T9 on every change, and calls `found` for each violation."""
 
     def __init__(self, items: Mapping[str, Item], bucket: Bucket, found: Callable[[BrokenPromise], None]) -> None:
         self._items = items
@@ -52,13 +52,13 @@ class Onlooker:
         self._found = found
         self._lives: dict[int, str] = {}
         self._files: dict[str, set[str]] = {}
-        """Manifest to the objects it names, itself among them."""
+        """The objects that each manifest references, including the manifest itself."""
         self._named: dict[str, set[str]] = {}
-        """Shard to what its newest manifest names, and the one before."""
+        """The objects that the latest two manifests of each shard reference."""
 
     # --- the meta store ---------------------------------------------------------------------------------------------
     def changed(self, change: WatchBatch, by: str) -> None:
-        """The meta store was changed by a life of a process."""
+        """Check a meta store change made by the process incarnation `by`."""
         for event in change.events:
             key, item = event.key, event.item
             if key.startswith(NODES):
@@ -73,13 +73,13 @@ class Onlooker:
                 self._committed(decode(ShardPointer, item.value, key))
 
     def _entitled(self, key: str, by: str) -> list[str]:
-        """The lives that may change the key now."""
+        """Return the process incarnations that may change the key now."""
         if by.startswith(f"{OPERATOR}."):
             return [] if any(one.startswith(NODES) for one in self._items) else [by]
         if key.startswith(SHARDS):
             return [self._owner(pchannel_of(key.removeprefix(SHARDS))), self._leader()]
         if key.endswith(_REPLAY_ENDING):
-            # The coordinator makes it, together with the channel.
+            # The coordinator creates it together with the channel.
             return [self._owner(key.split("/")[1]), self._leader()]
         return [self._leader()]
 
@@ -114,7 +114,7 @@ class Onlooker:
         return self._files[manifest_key]
 
     def deleted(self, key: str, by: str) -> None:
-        """An object was deleted."""
+        """Check the deletion of an object."""
         vchannel = paths.shard_of(key)
         if vchannel is not None and key in self._named.get(vchannel, ()):
             self._found(BrokenPromise(f"T9: {by} deleted {key}, which a manifest names"))
@@ -124,6 +124,6 @@ _REPLAY_ENDING: Final = replay_key("").rpartition("/")[2]
 
 
 def life_at(address: str) -> str:
-    """The life that listens at an address of the simulated network (`SimTransport.serve`)."""
+    """Return the process incarnation that listens at a simulated address (see `SimTransport.serve`)."""
     name, _, served = address.partition(":")
     return f"{name}.{served.partition('.')[0]}"

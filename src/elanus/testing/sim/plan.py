@@ -1,4 +1,4 @@
-"""What a run is made of: everything follows from this value, and a smaller one of the same kind is a simpler run."""
+"""The plan of a run. It determines the run completely, and a smaller plan gives a simpler run."""
 
 from __future__ import annotations
 
@@ -28,10 +28,9 @@ _OBJECTS_OF: Final[Mapping[str, Sequence[str]]] = {
     "query": ("object_503",),
     "data": ("object_503", "object_409", "object_412", "object_late"),
 }
-"""What a role can meet at the bucket: who never puts meets no 409, who never lists no stale list."""
+"""The bucket faults that can affect a role: 409 requires a put, and a stale listing requires a list."""
 _NEVER: Final = frozenset({("reorder", "data")})
-"""A data node is given one short task at a time, and a run has no long ones, so that no message to or from it has
-another to overtake."""
+"""Faults that cannot occur. A data node gets one short task at a time, so its messages cannot be reordered."""
 
 
 def _kinds_of(role: str) -> Sequence[str]:
@@ -42,19 +41,22 @@ CLUSTER_KINDS: Final[Mapping[str, Sequence[str]]] = {name: _kinds_of(role) for n
 BROKER_KINDS: Final[Mapping[str, Sequence[str]]] = {
     name: BROKER for name, role in CLUSTER_MACHINES.items() if role == "streaming"
 }
-"""Besides, where the log is on a broker."""
+"""Additional faults when the log is on a broker."""
 BROKER_FAULT_COUNT: Final = 16
 BROKER_EVERY: Final = 7
-"""So many seeds lie from one such cluster to the next."""
+"""One in this many seeds puts the log on a broker."""
 CLUSTER_SELDOM: Final = tuple(name for name, role in CLUSTER_MACHINES.items() if role == "data")
-"""A data node hears of a compaction now and then, and of nothing else."""
+"""Hosts that rarely get messages: a data node only receives an occasional compaction."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """`shape`: standalone or cluster. `growing_bytes_max` and the like decide how much goes on in the background.
-    `controls_access`: proxies of a cluster hear of users and their rights, though clients of a run need none.
-    `log_on_broker`: the log of a cluster is on a message broker, and not on the objects. `mirrors`: further processes
-    of a standalone server."""
+    """The parameters of a run.
+
+    `shape` is the kind of deployment. `growing_bytes_max` and similar fields control the amount of background work.
+    `controls_access` makes a cluster's proxies track users and privileges, although the run's clients need none.
+    `log_on_broker` puts a cluster's log on a message broker instead of the object store. `mirrors` is the number of
+    read workers of a standalone server.
+    """
 
     seed: int
     shape: str = "standalone"
@@ -72,19 +74,19 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 INDEXED_EVERY: Final = 8
-"""Of so many seeds, one has its segments indexed, which costs a few milliseconds each time."""
+"""One in this many seeds indexes its segments, which costs a few milliseconds per index."""
 _CHEAP: Final = ("", "upsert", "patch", "delete", "insert", "query")
 _COSTLY: Final = ("flush", "compact", "balance")
-"""One operation of these entails dozens of messages in a cluster."""
+"""Operations that each cause dozens of messages in a cluster."""
 
 
 def _load(chance: random.Random, emphases: Sequence[str]) -> Load:
-    """Runs differ in what they do most: some faults need many flushes, some need clients at one key."""
+    """Pick a workload emphasis: some bugs need many flushes, and others need contention on one key."""
     return Load(hot_keys=chance.choice((3, 6, 10)), emphasis=chance.choice(emphases))
 
 
 def plan_standalone(seed: int) -> Plan:
-    """One process of all roles, on a disk that forgets, with clients over the network."""
+    """Plan a run of one process with all roles, a disk that loses unsynced writes, and remote clients."""
     chance = random.Random(f"{seed} plan")
     return Plan(
         seed=seed,
@@ -98,14 +100,17 @@ def plan_standalone(seed: int) -> Plan:
 
 
 def plan_mirrored(seed: int) -> Plan:
-    """The same with two mirrors on its machine."""
+    """Plan a standalone run with two read workers on the same machine."""
     faults = draw(random.Random(f"{seed} mirrors"), MIRRORED_KINDS, FAULT_COUNT, LASTS_S)
     return msgspec.structs.replace(plan_standalone(seed), shape="mirrored", mirrors=2, faults=faults)
 
 
 def plan_cluster(seed: int) -> Plan:
-    """Two processes of each role, on shared stores and a shared log. What makes a run cost more (shards, replicas,
-    segments, operations that entail many others) is drawn seldom, so that more of them are played in the same time."""
+    """Plan a run with two processes of each role, on shared stores and a shared log.
+
+    Expensive choices (more shards, replicas or segments, and costly operations) are rare, so that more seeds run in the
+    same time.
+    """
     chance = random.Random(f"{seed} plan")
     plan = Plan(
         seed=seed,
@@ -124,7 +129,7 @@ def plan_cluster(seed: int) -> Plan:
 
 
 def on_broker(plan: Plan, chance: random.Random) -> Plan:
-    """The same with the log on a message broker, which gives its owners trouble."""
+    """Return the plan with its log on a message broker, plus broker faults for the channel owners."""
     more = draw(chance, BROKER_KINDS, BROKER_FAULT_COUNT, LASTS_S)
     faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_s))
     return msgspec.structs.replace(plan, log_on_broker=True, faults=faults)
@@ -134,8 +139,9 @@ RIVALS: Final = 4
 
 
 def plan_rivals(seed: int) -> Plan:
-    """A cluster in which most clients write the same few rows on condition, and another one sees to it that these move
-    between growing segments and files."""
+    """Plan a cluster run in which most clients write a few rows conditionally, while another client keeps moving those
+    rows between growing segments and files.
+    """
     plan = plan_cluster(seed)
     emphasis = ("flush", "compact", "balance")[seed % 3]
     load = msgspec.structs.replace(
@@ -145,8 +151,11 @@ def plan_rivals(seed: int) -> Plan:
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """A composition that can be simulated. `roles` and `moves` are what a run must have crashed and moved to count;
-    `possible`: which faults can strike which roles."""
+    """A kind of deployment that can be simulated.
+
+    A run counts only if it crashed each of `roles` and moved channels `moves` times. `possible` lists the (fault, role)
+    pairs that can occur.
+    """
 
     draw: Callable[[int], Plan]
     roles: tuple[str, ...]
@@ -180,11 +189,11 @@ SHAPES: Final[Mapping[str, Shape]] = {
 
 
 def plan_of(seed: int, shape: str) -> Plan:
-    """The plan of a seed."""
+    """Return the plan for a seed."""
     plan = SHAPES[shape].draw(seed)
     return plan if seed % INDEXED_EVERY else indexed(plan)
 
 
 def indexed(plan: Plan) -> Plan:
-    """The same with indexes to build and to hand over."""
+    """Return the plan with indexes to build and hand over."""
     return msgspec.structs.replace(plan, load=msgspec.structs.replace(plan.load, index_type="HNSW"))

@@ -1,4 +1,4 @@
-"""What a batch of runs amounts to: totals, rates, and how often each fault struck each role."""
+"""The summary of a batch of runs: totals, rates, and how often each fault hit each role."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.testing.sim.run import Outcome
 
 @dataclass
 class Tally:
-    """Sums over runs of one shape."""
+    """Totals over the runs of one kind of deployment."""
 
     shape: str
     runs: int = 0
@@ -30,10 +30,10 @@ class Tally:
     struck: Counter[tuple[str, str]] = field(default_factory=Counter)
     failures: list[tuple[int, str]] = field(default_factory=list)
     lacked: Counter[str] = field(default_factory=Counter)
-    """Of runs that did not count: why."""
+    """The reasons why runs did not count."""
 
     def add(self, outcome: Outcome, cpu_s: float) -> None:
-        """One run more."""
+        """Add one run."""
         lacks = lacking(outcome, self.shape)
         self.runs += 1
         self.counted += not lacks
@@ -51,14 +51,14 @@ class Tally:
             self.failures.append((outcome.plan.seed, outcome.failure))
 
     def merge(self, other: Tally, cpu_s: float) -> None:
-        """The runs of another tally more, which took so much time besides what it knows of."""
+        """Add the runs of another tally, plus `cpu_s` of CPU time that it does not include."""
         for one in fields(self):
             if one.name != "shape":
                 setattr(self, one.name, getattr(self, one.name) + getattr(other, one.name))
         self.cpu_s += cpu_s
 
     def encoded(self) -> bytes:
-        """As JSON."""
+        """Return the totals as JSON."""
         struck = [(fault, role, count) for (fault, role), count in sorted(self.struck.items())]
         return msgspec.json.encode(
             {
@@ -71,7 +71,7 @@ class Tally:
         )
 
     def lines(self) -> list[str]:
-        """A summary, the rates, and the table of fault × role."""
+        """Return a summary, the rates, and the table of faults by role."""
         minutes = max(self.cpu_s, 1e-9) / 60
         calls, strikes = sum(self.calls.values()), sum(self.struck.values())
         return [
@@ -88,7 +88,7 @@ class Tally:
 
 
 def table(struck: Counter[tuple[str, str]], possible: Collection[tuple[str, str]]) -> list[str]:
-    """How often each fault struck each role; '-' where it cannot."""
+    """Return a table of how often each fault hit each role, with '-' where it cannot."""
     roles = sorted({role for _, role in possible})
     faults = sorted({fault for fault, _ in possible})
 
@@ -100,8 +100,11 @@ def table(struck: Counter[tuple[str, str]], possible: Collection[tuple[str, str]
 
 
 def lacking(outcome: Outcome, shape: str) -> list[str]:
-    """What a run lacks of being hard enough to count: 300 operations, 20 faults of 5 kinds, a crash of every role, a
-    flush, a compaction, and as many moves of a channel as the shape can have."""
+    """Return the requirements that a run missed.
+
+    To count, a run needs 300 operations, 20 faults of 5 kinds, a crash of every role, a flush, a compaction, and the
+    channel moves that its deployment requires.
+    """
     struck, done = outcome.struck, outcome.score.acknowledged
     wanted = {
         "operations": sum(outcome.score.calls.values()) >= 300,

@@ -1,7 +1,7 @@
-"""A right that was taken away is used at no proxy once whoever took it was answered: the rule, in foul weather.
+"""Checks under faults that no proxy honors a privilege once its revocation has been acknowledged.
 
-Each seed gives a user a right, draws faults for proxies and coordinators, and takes the right away in one of the ways
-there are, again and again until that is answered. From then on every proxy that lives is looked at.
+Each seed grants a user a privilege, injects faults into proxies and coordinators, and revokes the privilege in one of
+several ways, retrying until the call succeeds. From then on, every live proxy is checked.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from elanus.testing.sim.run import MakeShape, Outcome
 from elanus.testing.sim.scenario import VirtualCluster, simulate
 
 VICTIMS: Final = ("proxy-1", "proxy-1", "proxy-1", "proxy-2", "coordinator-1", "coordinator-2")
-"""Rather one proxy: it takes several faults at once to leave it alone with what it knows."""
+"""Biased towards one proxy, because isolating it with a stale policy takes several simultaneous faults."""
 KINDS: Final = ("partition", "one_way", "pause", "crash", "lease_lost", "meta_cut")
 FAULTS_MAX: Final = 6
 WATCHED_S: Final = 3.0
@@ -43,7 +43,7 @@ _WAYS: Final[Sequence[PolicyChange]] = (
 
 
 def play_revocation(seed: int, make: MakeShape | None = None) -> Outcome:
-    """Play one seed. AssertionError, A1, where the right outlives the answer."""
+    """Run one seed. Raises `AssertionError` (A1) if the privilege outlives the acknowledged revocation."""
     return simulate(partial(_revoke, random.Random(f"{seed} revocation")), seed=seed, make=make, controls_access=True)
 
 
@@ -52,7 +52,7 @@ async def _revoke(chance: random.Random, cluster: VirtualCluster) -> None:
         await cluster.proxy.change_policy(change)
     while len(_allowing(cluster)) < 2:
         await cluster.sleep(LOOK_S)
-    await cluster.sleep(chance.choice((0.0, UNHEARD_S_MAX, UNHEARD_S_MAX)))  # A new coordinator waits for everybody.
+    await cluster.sleep(chance.choice((0.0, UNHEARD_S_MAX, UNHEARD_S_MAX)))  # A new leader waits for all proxies.
     for _ in range(chance.randint(2, FAULTS_MAX)):
         cluster.inject(chance.choice(KINDS), chance.choice(VICTIMS), chance.choice((3.0, 40.0, 40.0)), chance.random())
         await cluster.sleep(chance.choice((0.0, 0.5, 3.0)))
@@ -71,5 +71,5 @@ async def _revoke(chance: random.Random, cluster: VirtualCluster) -> None:
 
 
 def _allowing(cluster: VirtualCluster) -> list[str]:
-    """Proxies that would let the user query."""
+    """Return the proxies that would let the user query."""
     return [name for name, one in cluster.rights().items() if one.allows("ada", "Query", "default", "books")]

@@ -1,8 +1,8 @@
-"""Plays one plan and says what came of it.
+"""Runs one plan and reports the outcome.
 
-A run: the shape starts; clients work while the injector carries out the plan; then everything is healed, the clients
-finish, the background comes to rest, every key is read once more at Strong, and all invariants are checked. A run that
-does not get that far in `LASTS_S_MAX` virtual seconds has failed, too: it has lost the ability to go on.
+The deployment starts, and clients work while the injector executes the plan. Then all faults are healed, the clients
+finish, background work settles, every key is read again at Strong, and all invariants are checked. A run that does not
+finish within `LASTS_S_MAX` virtual seconds also fails, as a liveness violation.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ INDEXED_ROWS_MIN: Final = 2
 
 @dataclass
 class Outcome:
-    """What came of a run. `failure` is empty when every invariant held."""
+    """The result of a run. `failure` is empty if every invariant held."""
 
     plan: Plan
     failure: str = ""
@@ -68,36 +68,38 @@ class Outcome:
 
     @property
     def digest(self) -> str:
-        """A hash over everything that happened."""
+        """A hash of the whole trace."""
         return "" if self.trace is None else self.trace.digest()
 
 
 class Died(BrokenPromise):
-    """A process met a fault of its own making."""
+    """A process failed with an error that no injected fault explains."""
 
 
 class Shape(Machines, Protocol):
-    """A composition under simulation."""
+    """A simulated deployment."""
 
     broken: list[BaseException]
     exits: int
     moves: int
 
     def start(self) -> None:
-        """Begin every process."""
+        """Start every process."""
         ...
 
     def checking(self, *, comes_to_rest: bool = True) -> list[asyncio.Task[Any]]:
-        """Tasks that raise unless all invariants hold of what is stored and served; `comes_to_rest`: nothing is under
-        way any more."""
+        """Start tasks that check all invariants on stored and served data.
+
+        With `comes_to_rest`, no work may be pending.
+        """
         ...
 
     def addresses(self) -> list[str]:
-        """Where proxies answer."""
+        """Return the addresses of the proxies."""
         ...
 
     def balance(self) -> bool:
-        """Ask for a channel to be moved; whether it will be."""
+        """Request a channel move and return whether it will happen."""
         ...
 
 
@@ -105,7 +107,7 @@ MakeShape = Callable[[Plan, Trace, Network], Shape]
 
 
 class ClientSite:
-    """A client's machine: where it finds proxies, and a clock."""
+    """A client's host, with its proxy connections and a clock."""
 
     def __init__(self, run: Run, name: str) -> None:
         self.trace = run.trace
@@ -122,7 +124,7 @@ class ClientSite:
         return self._connect(self._chance.choice(self._run.shape.addresses()))
 
     def proxies(self) -> list[Frontend]:
-        """All there are to be."""
+        """Return stubs for all proxies, whether or not they are up."""
         return [self._connect(address) for address in self._run.shape.addresses()]
 
     def _connect(self, address: str) -> Frontend:
@@ -141,7 +143,7 @@ class ClientSite:
 
 
 class Run:
-    """One run, on a loop of its own."""
+    """One simulation run, on its own event loop."""
 
     def __init__(self, plan: Plan, make: MakeShape) -> None:
         loop = asyncio.get_running_loop()
@@ -155,7 +157,7 @@ class Run:
         self.injector = Injector(self.shape, random.Random(f"{plan.seed} faults"))
 
     async def play(self) -> None:
-        """See the module's head."""
+        """Set up, run the workload under faults, heal, and read everything back."""
         plan = self.plan
         self.shape.start()
         first = ClientSite(self, "client-0")
@@ -180,7 +182,7 @@ class Run:
         await self.until([first.life.start(self._wind_up(first), "wind up")])
 
     async def _set_up(self, site: ClientSite) -> None:
-        """The collection that all share."""
+        """Create the collection that all clients share."""
         client = Client(site, MAIN, FIELDS)
         while True:
             try:
@@ -196,7 +198,7 @@ class Run:
                 await site.sleep(0.1)
 
     async def _wind_up(self, site: ClientSite) -> None:
-        """Read everything; seal everything; read it again, and once more when its segments are merged."""
+        """Read all keys three times: now, after a flush, and after a compaction."""
         client = Client(site, MAIN, FIELDS)
         worker = Worker(site, self.plan.load, self.record, random.Random(0), 0)
         await _insist(site, partial(client.load, replicas=self.plan.load.replicas))
@@ -209,7 +211,7 @@ class Run:
         await _insist(site, worker.read_all)
 
     async def until(self, tasks: list[asyncio.Task[Any]]) -> None:
-        """Wait for the tasks, or for something that must never happen."""
+        """Wait for the tasks, raising early if a process fails unexpectedly."""
         while tasks:
             done, _ = await asyncio.wait(tasks, timeout=1.0, return_when=asyncio.FIRST_EXCEPTION)
             self._unbroken()
@@ -218,18 +220,18 @@ class Run:
                 tasks.remove(task)
 
     async def rest(self) -> None:
-        """Let background work come to rest."""
+        """Give background work time to settle."""
         await asyncio.sleep(REST_S)
 
     async def check(self) -> None:
-        """Every promise."""
+        """Check every guarantee."""
         check(self.history, BOUNDED_STALENESS_S)
         for attempt in range(CHECKS_MAX):
             try:
                 await self.until(self.shape.checking())
                 break
             except ElanusError as error:
-                # Channels may still be on their way to other owners.
+                # Channels may still be moving to other owners.
                 if error.action not in (Action.RETRY, Action.ELSEWHERE) or attempt == CHECKS_MAX - 1:
                     raise
                 self.trace.note("inspector", "refused", f"{type(error).__name__}: {error.message}")
@@ -237,8 +239,10 @@ class Run:
         self._unbroken()
 
     async def look_into(self) -> None:
-        """Why a run does not get on: raises if a promise was broken on the way, as far as can be seen now. What keeps
-        dying can be asked between two deaths."""
+        """Diagnose a stuck run by raising any violation that is visible now.
+
+        Retries, so that a crash-looping process can be inspected between two crashes.
+        """
         check(self.history, BOUNDED_STALENESS_S)
         for _ in range(CHECKS_MAX):
             try:
@@ -249,7 +253,7 @@ class Run:
             await asyncio.sleep(REST_S)
 
     def _unbroken(self) -> None:
-        """Raise if a process died of something that no process may die of."""
+        """Raise if a process failed with an unexpected error."""
         for error in (*self.shape.broken, *self.network.failed):
             if isinstance(error, BrokenPromise):
                 raise error
@@ -269,7 +273,7 @@ async def _insist(site: ClientSite, call: Any) -> None:
 
 
 def one_thread() -> None:
-    """No library may use a second thread: its timing would decide what happens."""
+    """Limit all libraries to one thread, because thread timing would make runs nondeterministic."""
     initialize_thread()
     threadpool_limits(1)
     pa.set_cpu_count(1)
@@ -277,17 +281,17 @@ def one_thread() -> None:
 
 
 def make_standalone(parts: MakeRoles | None = None) -> MakeShape:
-    """Makes a standalone shape, of these parts."""
+    """Return a factory for a standalone server with these roles."""
     return lambda plan, trace, network: Standalone(plan, trace, network, _indexing(plan, parts or Roles))
 
 
 def make_cluster(make: MakeRoles = Roles) -> MakeShape:
-    """Makes a cluster, whose processes have such roles."""
+    """Return a factory for a cluster whose processes have these roles."""
     return lambda plan, trace, network: Cluster(plan, trace, network, _indexing(plan, make))
 
 
 def _indexing(plan: Plan, make: MakeRoles) -> MakeRoles:
-    """The same roles, which index segments of few rows where the plan has an index."""
+    """Wrap a role factory to index even tiny segments if the plan has an index."""
     if plan.load.index_type == "FLAT":
         return make
 
@@ -309,7 +313,7 @@ Steps = Callable[[Run], Awaitable[None]]
 
 
 def play(plan: Plan, make: MakeShape | None = None, lasts_s_max: float = LASTS_S_MAX) -> Outcome:
-    """Play a plan. What takes longer is stuck: it is looked into, and ends."""
+    """Run a plan. A run that exceeds `lasts_s_max` is considered stuck, diagnosed and ended."""
 
     async def steps(run: Run) -> None:
         await run.play()
@@ -319,8 +323,11 @@ def play(plan: Plan, make: MakeShape | None = None, lasts_s_max: float = LASTS_S
 
 
 def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_max: float = LASTS_S_MAX) -> Outcome:
-    """Take steps on a new world. Garbage is not collected meanwhile: nothing may happen at a moment that memory
-    decides. An AssertionError that is no broken promise passes through."""
+    """Run `steps` on a new deployment.
+
+    Garbage collection is off meanwhile, so that memory usage cannot affect timing. An `AssertionError` that is not a
+    `BrokenPromise` propagates.
+    """
     one_thread()
     collects = gc.isenabled()
     gc.disable()
@@ -363,7 +370,7 @@ def play_steps(plan: Plan, steps: Steps, make: MakeShape | None = None, lasts_s_
 
 
 def _settle(loop: SimLoop, main: Coroutine[Any, Any, None], outcome: Outcome) -> None:
-    """Run to the end; what broke becomes the outcome's failure."""
+    """Run to completion and record any violation as the outcome's failure."""
     task = loop.create_task(main, context=contextvars.Context())
     try:
         loop.run_until_complete(task)

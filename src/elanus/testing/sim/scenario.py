@@ -1,4 +1,4 @@
-"""Scenarios of your own on a virtual cluster: written with `testing.client`, replayed from a seed.
+"""Custom scenarios on a virtual cluster, written with `testing.client` and reproducible from a seed.
 
 async def scenario(cluster: VirtualCluster) -> None:
     client = Client(cluster)
@@ -35,17 +35,17 @@ from elanus.testing.sim.workload import Load
 
 READY_S_MAX: Final = 30.0
 LEASES_END_S: Final = 3.0
-"""After its time, a lease ends within this."""
+"""The time beyond its TTL within which a lease expires."""
 OPERATE_POLL_S: Final = 0.05
 _IDLE: Final = Load(clients=0, operations=0, collections=0)
 
 
 Work = Callable[[Runtime, MetaStore, ObjectStore], Coroutine[Any, Any, object]]
-"""What a command does with the cluster's stores."""
+"""An operator command that works on the cluster's stores."""
 
 
 class VirtualCluster:
-    """Two processes of each role, as a scenario sees them: `streaming-1`, `query-2`, `proxy-1` and so on."""
+    """A scenario's handle on a cluster with two processes per role: `streaming-1`, `query-2`, `proxy-1` and so on."""
 
     def __init__(self, run: Run, site: ClientSite) -> None:
         self._run = run
@@ -54,46 +54,48 @@ class VirtualCluster:
 
     @property
     def proxy(self) -> Frontend:
-        """A proxy that is up; for `testing.client.Client`."""
+        """A proxy, for `testing.client.Client`."""
         return self._site.proxy
 
     def rights(self) -> dict[str, Rights]:
-        """By proxy, who may do what if a call comes now, with `simulate(controls_access=True)`."""
+        """Return the privileges that each proxy would enforce now. Requires `simulate(controls_access=True)`."""
         return self.shape.rights()
 
     async def sleep(self, seconds: float) -> None:
-        """By the virtual clock."""
+        """Sleep in virtual time."""
         await self._site.sleep(seconds)
 
     def now_s(self) -> float:
-        """Virtual seconds since the start."""
+        """Return the virtual seconds since the start."""
         return self._site.now_s()
 
     # --- the whole cluster ------------------------------------------------------------------------------------------
     @property
     def shape(self) -> Cluster:
-        """Its machines and stores."""
+        """The cluster's hosts and stores."""
         return cast("Cluster", self._run.shape)
 
     async def start(self) -> None:
-        """Begin every process, and wait until the proxies answer."""
+        """Start every process, and wait until the proxies respond."""
         self.shape.start()
         await _ready(self._site)
 
     async def stop(self) -> None:
-        """Kill every process, and wait until their leases have ended."""
+        """Kill every process, and wait until their leases have expired."""
         self.shape.stop()
         await self.sleep(self.shape.plan.lease_s + LEASES_END_S)
 
     def lose_metadata(self) -> None:
-        """Empty the meta store, as if it were a new one. The cluster may get another id."""
+        """Empty the meta store as if it were new. The cluster may get a different id."""
         server = self.shape.meta_server
         self.shape.object_history.contents.pop(paths.CLUSTER, None)
         server.execute([Delete(key) for key in server.state.items])
 
     async def operate(self, work: Work, *, dies_after: int = 0) -> bool:
-        """Do something as a command of the operator does, beside the cluster; whether it came to its end. `dies_after`:
-        so many callbacks, if it is to be killed."""
+        """Run `work` like an operator command outside the cluster, and return whether it finished.
+
+        If `dies_after` is set, the command is killed after that many callbacks.
+        """
         shape, host = self.shape, self._operator
         life = host.begin()
         runtime = host.runtime(lambda _, task, error: shape.broken.append(error))
@@ -114,36 +116,36 @@ class VirtualCluster:
         return self._run.shape.hosts[name]
 
     def crash(self, name: str) -> None:
-        """Kill the process; its machine starts it again half a second later at most."""
+        """Kill the process; its host restarts it within half a second."""
         self._run.shape.crash(self._host(name))
 
     def pause(self, name: str) -> None:
-        """Stop it as SIGSTOP does."""
+        """Pause the process as SIGSTOP does."""
         host = self._host(name)
         if host.life is not None:
             host.life.pause()
             self._run.network.paused(host)
 
     def resume(self, name: str) -> None:
-        """Let it go on."""
+        """Resume a paused process."""
         life = self._host(name).life
         if life is not None:
             life.resume()
 
     def cut(self, one: str, other: str) -> None:
-        """Let no message through between these machines until `mend`."""
+        """Block all messages between two hosts until `mend` is called."""
         self._run.network.cuts.update({(one, other): "partition", (other, one): "partition"})
 
     def mend(self) -> None:
-        """Undo all cuts."""
+        """Remove all network partitions."""
         self._run.network.cuts.clear()
 
     def step_clock(self, name: str, milliseconds: int) -> None:
-        """Move its wall clock."""
+        """Step the host's wall clock."""
         self._host(name).clock.skew_ms += milliseconds
 
     def inject(self, kind: str, name: str, for_s: float, strength: float = 0.5) -> None:
-        """Any fault of `testing.sim.faults`, from now on for a while."""
+        """Inject any fault from `testing.sim.faults`, starting now and lasting `for_s`."""
         self._run.injector.begin([Fault(kind, name, 0.0, for_s, strength)])
 
 
@@ -158,8 +160,10 @@ def simulate(
     controls_access: bool = False,
     log_on_broker: bool = False,
 ) -> Outcome:
-    """Play a scenario on a new cluster; then heal, rest, and check every invariant. Raises what broke, AssertionErrors
-    of the scenario among it."""
+    """Run a scenario on a new cluster, then heal all faults, wait, and check every invariant.
+
+    Raises `AssertionError` for a violation or a failed assertion in the scenario.
+    """
     plan = Plan(seed=seed, shape="cluster", load=_IDLE, controls_access=controls_access, log_on_broker=log_on_broker)
 
     async def steps(run: Run) -> None:
@@ -182,7 +186,7 @@ def simulate(
 
 
 async def _ready(site: ClientSite) -> None:
-    """Until every proxy answers: a scenario may call any of them."""
+    """Wait until every proxy responds, since a scenario may call any of them."""
     end_s = site.now_s() + READY_S_MAX
     for proxy in site.proxies():
         while True:

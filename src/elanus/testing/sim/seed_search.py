@@ -1,8 +1,8 @@
-"""Looks for seeds that fail, makes a failing run small, and writes it down as a test.
+"""Shrinks a failing run and prints it as a regression test.
 
-Shrinking tries ever smaller plans and keeps each that still breaks the same promise: without some of the faults (halves
-first, then one by one: Zeller's ddmin), with fewer clients, with fewer operations. What is left is usually a handful of
-faults and a page of timeline.
+Shrinking tries ever smaller plans and keeps each one that still violates the same guarantee. It removes faults (halves
+first, then one by one: Zeller's ddmin), clients and operations. The result is usually a handful of faults and one page
+of timeline.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ SHRINK_RUNS_MAX: Final = 200
 
 
 def kind_of(failure: str) -> str:
-    """What a failure broke: an invariant's number, or the first words."""
+    """Return a failure's category: the invariant's number, or its first word."""
     return failure.split(":", 1)[0].split(" ", 1)[0]
 
 
 class Shrinker:
-    """Makes a failing plan smaller."""
+    """Shrinks a failing plan."""
 
     def __init__(self, play: Callable[[Plan], Outcome], runs_max: int = SHRINK_RUNS_MAX) -> None:
         self._play = play
         self._runs_left = runs_max
 
     def shrink(self, failed: Outcome) -> Outcome:
-        """The smallest plan found that breaks the same promise, with what came of it."""
+        """Return the outcome of the smallest plan found that violates the same guarantee."""
         best, kind = failed, kind_of(failed.failure)
         progress = True
         while progress:
@@ -76,7 +76,7 @@ def _less(load: Load) -> Iterator[Load]:
 
 
 def regression_test(outcome: Outcome) -> str:
-    """A test to paste into `tests/testing/sim/test_regressions.py`."""
+    """Return a test to paste into `tests/testing/sim/test_regressions.py`."""
     plan = outcome.plan
     faults = "".join(f"            {fault!r},\n" for fault in plan.faults)
     parts = [f"seed={plan.seed}", f"shape={plan.shape!r}", f"load={plan.load!r}"]

@@ -1,7 +1,8 @@
-"""The standalone shape in a simulation: one server with all roles on a disk that forgets, clients over the network.
+"""A simulated standalone server: all roles in one process, a disk that loses unsynced writes, and remote clients.
 
-The plan may have mirrors: further processes of the same machine that serve clients, too. They end with the server, and
-one that ends by itself comes back."""
+The plan may add read workers, which are extra processes on the same machine that also serve clients. They die with the
+server, and one that dies on its own is restarted.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +40,7 @@ _EXPECTED: Final = (Action.RETRY, Action.ELSEWHERE, Action.FENCED, Action.UNKNOW
 
 
 class _HostBackend(VirtualBackend):
-    """The server's machine as the backend of a `World`."""
+    """Adapts the server's host as the backend of a `World`."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(disk=host.disk)
@@ -51,7 +52,7 @@ class _HostBackend(VirtualBackend):
 
 
 class Standalone:
-    """See the module's head; what `faults.Machines` and `run` ask of a shape."""
+    """The simulated standalone server; implements `faults.Machines` and `run.Shape`."""
 
     bucket: Bucket | None = None
     broker: SimBroker | None = None
@@ -86,9 +87,9 @@ class Standalone:
             self._backend, self._options, self._parts, self.log_history, self.object_history, transport=transport
         )
 
-    # --- life -------------------------------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------------------------
     def start(self) -> None:
-        """Begin the server's process; it serves when it has recovered."""
+        """Start the server's process, which serves once it has recovered."""
         life = self.host.begin()
         self.world = self._new_world()
         life.start(self._run(), "server")
@@ -147,7 +148,7 @@ class Standalone:
         self._mirror_exit(self.host, task, error)
 
     def _mirror_exit(self, host: Host, task: str, error: BaseException) -> None:
-        """A task of the process has died, and the process with it."""
+        """Crash the process after one of its tasks has failed."""
         self.trace.note(host.name, "exit", f"{task}: {type(error).__name__}: {error}")
         self.exits += 1
         if not isinstance(error, ElanusError) or error.action not in _EXPECTED:
@@ -155,7 +156,7 @@ class Standalone:
         self.crash(host)
 
     def crash(self, host: Host, *, power_seed: int | None = None) -> None:
-        """See `faults.Machines`."""
+        """Kill the host's process and schedule its restart."""
         if host.role == "mirror":
             host.end()
             self.network.later(self._chance.random() * DOWN_S_MAX, partial(self._begin_mirror, host))
@@ -171,11 +172,11 @@ class Standalone:
             self.start()
 
     def lease_keys(self, host: Host) -> Sequence[str]:
-        """None: its leases are in its memory."""
+        """Return no keys, because the server's leases are in its own memory."""
         return ()
 
     def checking(self, *, comes_to_rest: bool = True) -> list[asyncio.Task[Any]]:
-        """See `run.Shape`."""
+        """Start the invariant checks and return their tasks."""
         life = self.host.life
         if life is None:
             raise UnavailableError("the server is down")
@@ -183,9 +184,9 @@ class Standalone:
 
     # --- for clients ------------------------------------------------------------------------------------------------
     def addresses(self) -> list[str]:
-        """Of proxies."""
+        """Return the addresses of the proxies."""
         return [ADDRESS, *(host.name for host in self._mirrors)]
 
     def balance(self) -> bool:
-        """There is nowhere to move a channel to."""
+        """Return False, because there is no other node to move a channel to."""
         return False

@@ -1,6 +1,6 @@
-"""What happened in a run: one line per event, in virtual time. The same seed gives the same bytes.
+"""The trace of a run: one line per event, in virtual time. The same seed produces the same bytes.
 
-Events are kept as they come and rendered on demand, because a run has many thousands and most are never read.
+Events are stored raw and formatted on demand, because a run has many thousands and most are never read.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ FAULT_MARK: Final = "!!"
 
 
 class Noted(NamedTuple):
-    """At `at_s`, `who` did `what`; `is_fault` marks what the injector did to it."""
+    """One event: at `at_s`, `who` did `what`. `is_fault` marks an injected fault."""
 
     at_s: float
     who: str
@@ -23,35 +23,35 @@ class Noted(NamedTuple):
     is_fault: bool = False
 
     def line(self) -> str:
-        """One line of the timeline."""
+        """Format the event as a line of the timeline."""
         mark = FAULT_MARK if self.is_fault else "  "
         return f"{self.at_s:11.6f} {mark} {self.who:<14} {self.what:<12} {self.detail}"
 
 
 class Trace:
-    """The events of one run, and how often each fault struck each role."""
+    """The events of one run, and how often each fault hit each role."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self.events: list[Noted] = []
         self.struck: Counter[tuple[str, str]] = Counter()
-        """(fault, role) to number of strikes."""
+        """The number of hits by (fault, role)."""
 
     def note(self, who: str, what: str, detail: object = "") -> None:
-        """Something happened. `detail` must not change later."""
+        """Record an event. `detail` must not be mutated later."""
         self.events.append(Noted(self._now_s(), who, what, detail))
 
     def strike(self, fault: str, role: str, who: str, detail: object = "") -> None:
-        """A fault took effect on a process of `role`."""
+        """Record that a fault took effect on a process of `role`."""
         self.struck[fault, role] += 1
         self.events.append(Noted(self._now_s(), who, fault, detail, True))
 
     def lines(self, *, messages: bool = True) -> Iterable[str]:
-        """The timeline; without messages it holds what clients, processes and faults did."""
+        """Return the timeline, optionally without network messages."""
         return (event.line() for event in self.events if messages or event.what not in ("send", "receive"))
 
     def digest(self) -> str:
-        """A hash over all lines."""
+        """Return a hash of all lines."""
         state = hashlib.blake2b(digest_size=16)
         for line in self.lines():
             state.update(line.encode() + b"\n")

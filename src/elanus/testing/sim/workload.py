@@ -1,10 +1,9 @@
-"""The clients of a run: what they do is drawn from the seed, what they saw goes into the history.
+"""The clients of a run. The seed determines their operations, and their observations go into the history.
 
-All of them share a few hot keys, on which writes meet, in two partitions that know nothing of each other, and each
-inserts keys of its own. A row has two fields that patches set one at a time. A field of a key in a partition is one
-register of the history. A call that is refused did nothing, unless its error says that the outcome is unknown;
-a call that got no answer in `CALL_S` may have happened. One more client makes, fills, reads and drops collections and
-partitions of its own.
+All clients contend for a few hot keys in two independent partitions, and each also inserts its own keys. A row has two
+fields, which partial updates set one at a time. Each field of a key in a partition is one register in the history. A
+rejected call had no effect, unless its error says that the outcome is unknown. A call without a reply within `CALL_S`
+may have taken effect. One extra client creates, fills, reads and drops its own collections and partitions.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ CALL_S: Final = 30.0
 COUNTS_MAX: Final = 5
 EMPHASIS: Final = 6
 EMPHASIS_OF: Final = {"flush": 12, "compact": 6, "balance": 12}
-"""Of operations that entail many others: as often as finds what they break."""
+"""Emphasis factors for expensive operations, tuned to find the bugs they expose."""
 KEYS_OF_CLIENT: Final = 1000
 THINK_S_MAX: Final = 0.1
 MAIN: Final = "main"
@@ -45,7 +44,7 @@ FIELDS: Final = (ID, VECTOR, VALUE, OTHER)
 PARTITIONS: Final = ("_default", "p")
 _SET_FIELDS: Final = ("value", "other")
 LATE: Final = frozenset({"create", "load", "release"})
-"""Calls of a definer that change what later ones find, if they are carried out late."""
+"""DDL calls that change the result of later calls if they are applied late."""
 
 WEIGHTS: Final = {
     "upsert": 22,
@@ -64,7 +63,7 @@ LEVELS: Final = ("STRONG", "STRONG", "STRONG", "SESSION", "BOUNDED", "EVENTUALLY
 
 
 class Site(Protocol):
-    """Where a client lives: a proxy to talk to now, a clock, and a way to ask for a channel to be moved."""
+    """A client's environment: a proxy, a clock, and a way to request a channel move."""
 
     trace: Trace
     name: str
@@ -77,10 +76,13 @@ class Site(Protocol):
 
 
 class Load(msgspec.Struct, frozen=True):
-    """How much is done: `clients` with `operations` each, and how many turns with collections of their own. `hot_keys`
-    keys are everybody's; of `emphasis`, a kind of operation, there is more. `replicas` of the collection that all share
-    are served: with two, nodes follow the channels that others own. `index_type`: other than FLAT, its segments are
-    indexed however small they are. `rivals`: further clients, who write the same few rows on condition."""
+    """The size and mix of a workload.
+
+    Each of `clients` runs `operations` operations, and the DDL client goes through `collections` collections. All
+    clients share `hot_keys` keys. `emphasis` names an operation that runs more often. `replicas` applies to the shared
+    collection; with two, nodes follow channels that others own. An `index_type` other than FLAT indexes segments of any
+    size. `rivals` is the number of extra clients that write a few rows conditionally.
+    """
 
     clients: int = 4
     operations: int = 66
@@ -94,7 +96,7 @@ class Load(msgspec.Struct, frozen=True):
 
 @dataclass
 class Score:
-    """What was done in a run."""
+    """The call counts of a run."""
 
     calls: Counter[str] = field(default_factory=Counter)
     acknowledged: Counter[str] = field(default_factory=Counter)
@@ -103,22 +105,22 @@ class Score:
 
 
 class Record(NamedTuple):
-    """Where clients note what they saw and did."""
+    """The history and call counts that clients update."""
 
     history: ClientHistory
     score: Score
 
 
 class WrongAnswer(BrokenPromise):
-    """An answer that no state of the data allows."""
+    """A response that no state of the data can explain."""
 
 
 class NoAnswer(Exception):
-    """The call may or may not have happened."""
+    """The call may or may not have taken effect."""
 
 
 def register(partition: str, key: int, field_name: str) -> int:
-    """Where the history keeps a field of a key in a partition."""
+    """Return the history's register number for a field of a key in a partition."""
     return PARTITIONS.index(partition) * 10_000_000 + 2 * key + _SET_FIELDS.index(field_name)
 
 
@@ -134,13 +136,16 @@ class Worker:
         self._own = number * KEYS_OF_CLIENT
         self._inserted = 0
         self._mine: list[int] = []
-        # Not those of unknown inserts: an insert that lands late stands beside what was upserted since.
+        # Excludes inserts of unknown outcome: applied late, they would duplicate a row upserted since.
         self._session = 0
         self._values = number << 20
 
     # --- calls ------------------------------------------------------------------------------------------------------
     async def _call(self, kind: str, call: Awaitable[R], said: object) -> R:
-        """The answer. ElanusError: it was refused and did nothing. NoAnswer: nobody knows."""
+        """Await a call.
+
+        Raises `ElanusError` if it was rejected without effect, or `NoAnswer` if the outcome is unknown.
+        """
         trace, name = self._site.trace, self._site.name
         self._score.calls[kind] += 1
         trace.note(name, kind, said)
@@ -164,7 +169,7 @@ class Worker:
         return answer
 
     async def run(self) -> None:
-        """Do as many things as the load says."""
+        """Run the workload's number of random operations."""
         weights, more = dict(WEIGHTS), self._load.emphasis
         if more:
             weights[more] *= EMPHASIS_OF.get(more, EMPHASIS)
@@ -190,7 +195,7 @@ class Worker:
         return sorted(self._chance.sample(pool, min(len(pool), self._chance.randint(1, 3))))
 
     async def _write(self, kind: str, partition: str, rows: Sequence[Row], call: Awaitable[Any]) -> None:
-        """A call that sets these fields of these keys."""
+        """Run a call that sets these fields of these keys, and record it in the history."""
         begun, name = self._history.tick(), self._site.name
         writes = [
             Write(name, register(partition, row["id"], field), row[field], begun)
@@ -229,7 +234,7 @@ class Worker:
         await self._write("delete", partition, rows, self._client.delete_ids(keys, partition=partition))
 
     async def do_patch(self) -> None:
-        """Set one field of one key; refused where the key is not there."""
+        """Set one field of one key; rejected if the key does not exist."""
         row = self._row(self._chance.choice(self._keys()))
         one = {"id": row["id"], (kept := self._chance.choice(_SET_FIELDS)): row[kept]}
         call = self._client.upsert([one], partial_update=True, partition=PARTITIONS[0])
@@ -294,7 +299,7 @@ class Worker:
         return count
 
     async def read_all(self) -> None:
-        """Every key that anybody wrote, at Strong, and how many there are; for when nobody else writes."""
+        """Read and count every key ever written, at Strong. Call only when no other client is writing."""
         for number, partition in enumerate(PARTITIONS):
             registers = [one - number * 10_000_000 for one in self._history.registers if one // 10_000_000 == number]
             keys = sorted({one // 2 for one in registers})
@@ -302,8 +307,10 @@ class Worker:
                 await self._read_and_count(keys, partition)
 
     async def _read_and_count(self, keys: Sequence[int], partition: str) -> None:
-        """A query shows a row that is there twice once, a count does not. What is carried out late may come between
-        the two, but not each time."""
+        """Check that a count matches a query, which detects duplicate rows because only the query deduplicates.
+
+        Retries, because a late write may land between the two, but not every time.
+        """
         for _ in range(COUNTS_MAX):
             begun = (self._history.tick(), self._site.now_s())
             call = self._client.rows(f"id in {keys}", ("id", *_SET_FIELDS), partitions=(partition,))
@@ -315,7 +322,7 @@ class Worker:
             await self._site.sleep(1.0)
         raise WrongAnswer(f"T4: {len(found)} of {len(keys)} keys are in {partition}, but {count} are counted")
 
-    # --- upkeep -----------------------------------------------------------------------------------------------------
+    # --- maintenance ------------------------------------------------------------------------------------------------
     async def do_flush(self) -> None:
         await self._call("flush", self._client.flush(), "")
 
@@ -338,8 +345,11 @@ class Worker:
 
 
 class Definer:
-    """A client that makes and drops collections, alone on their names, each of which it uses once: a call of unknown
-    outcome may still be carried out much later. What such a call could undo is not held against anybody."""
+    """A client that creates and drops its own collections.
+
+    It uses each name once, because a call with an unknown outcome may be applied much later. Effects that such a call
+    could undo are not checked.
+    """
 
     def __init__(self, site: Site, score: Score, chance: random.Random) -> None:
         self._site = site
@@ -349,7 +359,7 @@ class Definer:
         self._unknown: set[str] = set()
 
     async def _surely(self, kind: str, call: Callable[[], Awaitable[Any]]) -> bool:
-        """Repeat until it succeeds; False when it met that the collection is gone."""
+        """Retry a call until it succeeds. Return False if the collection does not exist."""
         while True:
             self._score.calls[kind] += 1
             self._site.trace.note(self._site.name, kind, self._name)
@@ -371,7 +381,7 @@ class Definer:
                 await self._site.sleep(0.1 + self._chance.random() * 0.3)
 
     async def run(self, turns: int) -> None:
-        """So many collections, each made, filled, read and dropped."""
+        """Create, fill, read and drop `turns` collections."""
         for turn in range(turns):
             self._name, self._unknown = f"scratch{turn}", set()
             try:

@@ -50,8 +50,8 @@ def test_the_file_goes_before_the_environment(tmp_path: Path) -> None:
     ("content", "message"),
     [
         (f'[openai]\nkey = "{SECRET}"', r"\[openai\] has 'key'; keys have access_key_id, apikey"),
-        (f'openai = "{SECRET}"', "is no TOML of tables of texts"),
-        (f'[openai]\napikey = "{SECRET}', "is no TOML of tables of texts"),
+        (f'openai = "{SECRET}"', "is not a TOML file of string tables"),
+        (f'[openai]\napikey = "{SECRET}', "is not a TOML file of string tables"),
         (None, "cannot be read: No such file"),
     ],
 )

@@ -1,4 +1,4 @@
-"""The settings of vector indexes."""
+"""Vector index settings."""
 
 from __future__ import annotations
 
@@ -14,27 +14,30 @@ class IndexSettings(Section, frozen=True, kw_only=True):
 
     build_threads: Annotated[
         int,
-        Meta(ge=0, le=1024, description="Threads of one index build; 0 means every core."),
+        Meta(ge=0, le=1024, description="Threads per index build; 0 uses every core."),
     ] = 0
     spared_cores: Annotated[
         int,
         Meta(
             ge=0,
             le=1024,
-            description="Cores that the build of a large graph leaves alone while somebody searches; it has them back "
-            "a second after the last search.",
+            description="Cores that a large graph build leaves free while searches are running. It takes them back "
+            "one second after the last search.",
         ),
     ] = 1
     interim_enabled: Annotated[
         bool,
-        Meta(description="Whether large segments that have no index yet, growing or sealed, get an interim one."),
+        Meta(
+            description="Whether large growing or sealed segments get an interim index until their own index is built."
+        ),
     ] = True
     segment_ratio: Annotated[
         float,
         Meta(
             ge=0.0,
-            description="Where a vector field is the clustering key: a search opens the nearest segments, so many "
-            "times the square root of their number, and may miss neighbours in the others, as with Milvus's "
-            "`queryNode.defaultSegmentFilterRatio`. 0: opens all that may hold one.",
+            description="If the clustering key is a vector field, search only the nearest segments: this ratio times "
+            "the square root of their number. Neighbours in other segments may be missed, as with "
+            "Milvus's `queryNode.defaultSegmentFilterRatio`. 0 searches every segment that may hold a "
+            "neighbour.",
         ),
     ] = 0.0

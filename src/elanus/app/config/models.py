@@ -1,4 +1,4 @@
-"""The settings of models, and what they come to."""
+"""Settings for embedding and reranking models."""
 
 from __future__ import annotations
 
@@ -18,26 +18,26 @@ _KEY_PARTS: Final = frozenset(("apikey", "resource_name", "access_key_id", "secr
 
 
 class ModelSettings(Section, frozen=True, kw_only=True):
-    """Models that embed texts and rerank hits, asked by functions of a schema or a search. See docs/models.md."""
+    """Embedding and reranking models, called by the functions of a schema or a search. See docs/models.md."""
 
     addresses: Annotated[
         str,
         Meta(
-            description="Servers that functions may name, by origin (http://127.0.0.1:8080), several with commas. They "
-            "are sent texts, and keys of providers. Empty: none; providers are asked at their own address alone."
+            description="Comma-separated origins (http://127.0.0.1:8080) that functions may use as endpoints. They "
+            "receive texts and provider API keys. Empty: providers are called only at their own address."
         ),
     ] = ""
     tokenizers: Annotated[
         str,
         Meta(
-            description="Servers that analyzers may name as the endpoint of the tokenizer grpc, by origin "
-            "(http://127.0.0.1:50051), several with commas. They are sent texts. Empty: none."
+            description="Comma-separated origins (http://127.0.0.1:50051) that analyzers may use as the endpoint of "
+            "the grpc tokenizer. They receive texts. Empty: none."
         ),
     ] = ""
     keys_file: Annotated[
         str,
         Meta(
-            description="TOML file of the keys of providers. Empty: they come from environment variables such as "
+            description="TOML file with the providers' API keys. Empty: keys come from environment variables such as "
             "MILVUS_OPENAI_API_KEY."
         ),
     ] = ""
@@ -46,29 +46,29 @@ class ModelSettings(Section, frozen=True, kw_only=True):
         Meta(
             gt=0.0,
             le=600.0,
-            description="Longest wait for a provider's answer, in seconds; a call is repeated as long.",
+            description="Timeout of a provider call, in seconds. Failed calls are retried for the same time.",
         ),
     ] = 30.0
     calls_max: Annotated[
         int,
-        Meta(ge=1, le=256, description="Calls of one provider that a process has under way at once."),
+        Meta(ge=1, le=256, description="Maximum concurrent calls to one provider, per process."),
     ] = 8
 
     def allowance(self, environment: Mapping[str, str]) -> Allowance:
-        """What functions may name and which keys there are. ValueError says what is wrong, and shows no key."""
+        """Return the allowed endpoints and the API keys. Raises ValueError, whose message never contains a key."""
         keys = read_keys(self.keys_file) if self.keys_file else {}
         return Allowance(parse_origins(self.addresses), keys, environment)
 
 
 def read_keys(path: str) -> dict[str, dict[str, str]]:
-    """The tables of the file, by name. ValueError."""
+    """Return the key file's tables by name. Raises ValueError if it is unreadable or invalid."""
     try:
         tables = msgspec.convert(tomllib.loads(Path(path).read_text(encoding="utf-8")), dict[str, dict[str, str]])
     except OSError as error:
         raise ValueError(f"{path} cannot be read: {error.strerror}") from None
     except (ValueError, msgspec.ValidationError) as error:
-        # A syntax error names a place; neither that nor a type holds what stands there.
-        raise ValueError(f"{path} is no TOML of tables of texts: {type(error).__name__}") from None
+        # Report only the error's type, so that no secret from the file can leak.
+        raise ValueError(f"{path} is not a TOML file of string tables: {type(error).__name__}") from None
     for name, parts in tables.items():
         if unknown := sorted(parts.keys() - _KEY_PARTS):
             raise ValueError(f"{path}: [{name}] has {unknown[0]!r}; keys have {', '.join(sorted(_KEY_PARTS))}")

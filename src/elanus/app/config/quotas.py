@@ -1,4 +1,4 @@
-"""The settings of quotas, and what they come to."""
+"""Quota settings."""
 
 from __future__ import annotations
 
@@ -13,36 +13,48 @@ Rate: TypeAlias = str
 
 
 class QuotaSettings(Section, frozen=True, kw_only=True):
-    """How much clients may ask for. A number such as `100` is that of the whole cluster; `cluster=100 database=50
-    collection=10 partition=5` also limits each database, collection and partition by itself. Empty: no limit. All
-    processes of a cluster have to be started with the same ones; the proxies share them."""
+    """Rate limits and quotas.
 
-    insert_mb_s: Annotated[Rate, Meta(description="MB (2^20 bytes) of rows inserted a second.")] = ""
-    upsert_mb_s: Annotated[Rate, Meta(description="MB of rows upserted a second.")] = ""
-    delete_mb_s: Annotated[Rate, Meta(description="MB of requests to delete a second.")] = ""
-    import_mb_s: Annotated[Rate, Meta(description="MB of files imported a second.")] = ""
-    search_vectors_s: Annotated[Rate, Meta(description="Vectors searched for a second.")] = ""
-    query_calls_s: Annotated[Rate, Meta(description="Queries answered a second.")] = ""
+    A plain number such as `100` applies to the whole cluster; `cluster=100 database=50 collection=10 partition=5` also
+    limits each database, collection and partition separately. Empty: no limit. All processes of a cluster must be
+    started with the same values; the proxies share the limits.
+    """
+
+    insert_mb_s: Annotated[Rate, Meta(description="MB (2^20 bytes) of rows inserted per second.")] = ""
+    upsert_mb_s: Annotated[Rate, Meta(description="MB of rows upserted per second.")] = ""
+    delete_mb_s: Annotated[Rate, Meta(description="MB of delete requests per second.")] = ""
+    import_mb_s: Annotated[Rate, Meta(description="MB of files imported per second.")] = ""
+    search_vectors_s: Annotated[Rate, Meta(description="Query vectors searched per second.")] = ""
+    query_calls_s: Annotated[Rate, Meta(description="Query calls served per second.")] = ""
     flush_calls_s: Annotated[
         Rate,
-        Meta(description="Flushes a second; Milvus's own default is `collection=0.1`. No limit for a partition."),
+        Meta(
+            description="Flushes per second; Milvus's default is `collection=0.1`. There is no partition-level limit."
+        ),
     ] = ""
     compaction_calls_s: Annotated[
-        Rate, Meta(description="Compactions asked for a second; for the cluster and each database, as those below.")
+        Rate,
+        Meta(
+            description="Manual compactions per second. This and the following limits apply to the cluster and to each "
+            "database."
+        ),
     ] = ""
-    index_calls_s: Annotated[Rate, Meta(description="Indexes made, changed and dropped a second.")] = ""
+    index_calls_s: Annotated[Rate, Meta(description="Index create, alter and drop calls per second.")] = ""
     collection_calls_s: Annotated[
-        Rate, Meta(description="Collections and aliases made, changed, dropped, loaded and released a second.")
+        Rate, Meta(description="Collection and alias create, alter, drop, load and release calls per second.")
     ] = ""
-    partition_calls_s: Annotated[Rate, Meta(description="Partitions made, dropped, loaded and released a second.")] = ""
+    partition_calls_s: Annotated[
+        Rate, Meta(description="Partition create, drop, load and release calls per second.")
+    ] = ""
     database_calls_s: Annotated[
-        Rate, Meta(description="Databases made, changed and dropped a second; for the cluster only.")
+        Rate, Meta(description="Database create, alter and drop calls per second; cluster level only.")
     ] = ""
     disk_mb: Annotated[
         Rate,
         Meta(
-            description="MB of rows on disk, without indexes, above which inserts and upserts are refused. Milvus's "
-            "diskQuota, diskQuotaPerDB, diskQuotaPerCollection and diskQuotaPerPartition are its levels."
+            description="Disk quota in MB of rows, excluding indexes, above which inserts and upserts are rejected. "
+            "Its levels correspond to Milvus's diskQuota, diskQuotaPerDB, diskQuotaPerCollection and "
+            "diskQuotaPerPartition."
         ),
     ] = ""
     memory_share_slow: Annotated[
@@ -50,23 +62,23 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
         Meta(
             gt=0.0,
             le=1.0,
-            description="A server or streaming node slows writes down while it holds more than this share of the "
-            "memory that the machine or the control group has. 1: never.",
+            description="A server or streaming node throttles writes while it uses more than this share of its memory "
+            "limit. 1 disables throttling.",
         ),
     ] = 0.85
     memory_share_max: Annotated[
         float,
-        Meta(gt=0.0, le=1.0, description="Above this share of the memory it refuses writes. 1: never."),
+        Meta(gt=0.0, le=1.0, description="Writes are rejected above this share of the memory limit. 1 disables this."),
     ] = 0.95
-    deny_writing: Annotated[bool, Meta(description="Refuse every insert, upsert, delete and import.")] = False
-    deny_reading: Annotated[bool, Meta(description="Refuse every search and query.")] = False
+    deny_writing: Annotated[bool, Meta(description="Reject every insert, upsert, delete and import.")] = False
+    deny_reading: Annotated[bool, Meta(description="Reject every search and query.")] = False
 
     deny_definitions: Annotated[
-        bool, Meta(description="Refuse every definition but those of databases, every flush and every compaction.")
+        bool, Meta(description="Reject every flush, compaction and DDL call, except DDL on databases.")
     ] = False
 
     def limits(self) -> QuotaLimits:
-        """What they come to. ValueError names a rate that is none."""
+        """Parse the settings into limits. Raises ValueError for an invalid rate."""
         said = {
             Quota.INSERT: self.insert_mb_s,
             Quota.UPSERT: self.upsert_mb_s,

@@ -1,11 +1,11 @@
-"""Settings: one frozen tree, read once at start, passed down from the composition root.
+"""Settings: one frozen tree, read once at startup and passed down from the composition root.
 
-Four sources, each stronger than the one before: the defaults below, a TOML file (`--config`, tables named like the
-sections), environment variables (`ELANUS_<SECTION>_<NAME>`), and command-line flags. A name or value that is wrong in
-any of them stops the start with a `SettingsError` that says which setting, where it came from and what would be right.
+There are four sources, each overriding the previous: the defaults below, a TOML file (`--config`, with one table per
+section), environment variables (`ELANUS_<SECTION>_<NAME>`), and command-line flags. An invalid name or value in any of
+them aborts startup with a `SettingsError` that names the setting, its source and the valid values.
 
-Every setting carries its explanation and bounds in its annotation; `elanus settings`, `docs/settings.md` and the
-refusals are made from these.
+Each setting's annotation holds its description and bounds, from which `elanus settings`, `docs/settings.md` and the
+error messages are generated.
 """
 
 from __future__ import annotations
@@ -33,41 +33,41 @@ ENVIRONMENT_PREFIX = "ELANUS_"
 ROOT_PASSWORD_VARIABLE = "ELANUS_ROOT_PASSWORD"
 TOKEN_VARIABLE = "ELANUS_TOKEN"
 
-# Variables that are not settings of the tree: where the sockets of embedded helpers live, the file to read, and a
-# password and a token, which are shown nowhere.
+# Variables that are not settings: the embedded servers' socket directory, the config file, and a password and a token,
+# which must never be displayed.
 RESERVED_VARIABLES = frozenset({"ELANUS_RUNTIME_DIR", "ELANUS_CONFIG", ROOT_PASSWORD_VARIABLE, TOKEN_VARIABLE})
 
-# The system's own limit is 107 bytes; the rest is for what is put behind the name.
+# The OS limit is 107 bytes; the rest is reserved for suffixes.
 UNIX_PATH_BYTES_MAX = 100
 
-# So long after a process's lease has ended, others have taken over what it held.
+# Time from a lease's expiry until other nodes have taken over its holder's work.
 TAKE_OVER_S = 3.0
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
 
 
 class SettingsError(ElanusError):
-    """A setting that is unknown, of the wrong type or out of bounds. Nothing was started."""
+    """A setting is unknown, of the wrong type or out of bounds. Nothing was started."""
 
     code = 1100
     action = Action.FIX_REQUEST
 
 
 class ServerSettings(Section, frozen=True, kw_only=True):
-    """Where the server listens, and how it stops."""
+    """The server's listeners, TLS and shutdown."""
 
     host: Annotated[
         str,
-        Meta(description="Address to listen on. Anything wider than loopback is open to whoever reaches it."),
+        Meta(description="Address to listen on. Any address other than loopback exposes the server to the network."),
     ] = "127.0.0.1"
-    port: Annotated[Port, Meta(description="Port for every Milvus client. 0 takes a free one.")] = 19530
+    port: Annotated[Port, Meta(description="Port for Milvus clients. 0 picks a free one.")] = 19530
     processes: Annotated[
         int,
         Meta(
             ge=0,
             le=256,
-            description="Processes that serve clients on one port, of `elanus serve` or of a cluster's proxy. 0: from "
-            "four cores on one for every two, at most eight; else one.",
+            description="Processes that serve clients on one port, for `elanus serve` or a cluster's proxy. 0: one "
+            "per two cores, at most eight, with four or more cores; otherwise one.",
         ),
     ] = 0
     unix_path: Annotated[
@@ -76,74 +76,79 @@ class ServerSettings(Section, frozen=True, kw_only=True):
     ] = ""
     metrics_port: Annotated[
         int,
-        Meta(ge=-1, le=65535, description="Port for /healthz, /livez and /metrics. 0 takes a free one, -1 is off."),
+        Meta(
+            ge=-1, le=65535, description="Port for /healthz, /livez and /metrics. 0 picks a free one, -1 disables it."
+        ),
     ] = 9091
     connection_age_s_max: Annotated[
         float,
         Meta(
             ge=0.0,
             le=86400.0,
-            description="A client's connection of about this age, in seconds, is asked to end after its calls, so that "
-            "load spreads anew behind a TCP balancer. 0: never.",
+            description="Approximate age, in seconds, at which a client connection is closed gracefully, so that a "
+            "TCP load balancer can rebalance. 0: no limit.",
         ),
     ] = 0.0
     transport: Annotated[
         Literal["http", "grpc"],
         Meta(
-            description="What serves the port: `http` speaks gRPC and REST; `grpc` is gRPC's own server, without REST."
+            description="The server implementation: `http` serves gRPC and REST; `grpc` is grpcio's server, without "
+            "REST."
         ),
     ] = "http"
     web_origins: Annotated[
         str,
         Meta(
-            description="Web pages that may use the REST API, by origin (https://app.example.org), and names by which "
-            "a proxy on this machine is reached; several with commas. *: all pages. Empty: only the server's own.",
+            description="Comma-separated web origins (https://app.example.org) that may use the REST API, and host "
+            "names under which a reverse proxy on this machine is reached. *: all origins. Empty: only "
+            "the server's own.",
         ),
     ] = ""
     tls_certificate: Annotated[
         str,
         Meta(
-            description="PEM file of the certificate, with those between it and its authority, that clients are shown; "
-            "the port then takes TLS alone. Read again when it changes. Empty: plain text."
+            description="PEM file with the server certificate and its intermediates. If set, the port accepts only "
+            "TLS. Reloaded when it changes. Empty: no encryption."
         ),
     ] = ""
-    tls_key: Annotated[str, Meta(description="PEM file of the certificate's private key, without a password.")] = ""
+    tls_key: Annotated[str, Meta(description="PEM file with the certificate's private key, without a password.")] = ""
     tls_authority: Annotated[
         str,
         Meta(
-            description="PEM file of the authority that signs the certificates of clients; who shows none is refused. "
-            "Empty: clients need none."
+            description="PEM file with the certificate authority (CA) for client certificates (mutual TLS); clients "
+            "without one are rejected. Empty: client certificates are not required."
         ),
     ] = ""
     stop_grace_s: Annotated[
         float,
-        Meta(ge=0.0, le=600.0, description="Longest wait at SIGTERM for calls under way, in seconds."),
+        Meta(ge=0.0, le=600.0, description="How long SIGTERM waits for in-flight calls, in seconds."),
     ] = 5.0
 
 
 class AccessSettings(Section, frozen=True, kw_only=True):
-    """Users and what they may do. See docs/security.md."""
+    """Authentication and role-based access control (RBAC). See docs/security.md."""
 
     enabled: Annotated[
         bool,
-        Meta(description="Whether callers need a password and may do only what they were granted."),
+        Meta(description="Whether clients must give a password and are limited to their granted privileges."),
     ] = False
     root_password_file: Annotated[
         str,
         Meta(
-            description="File whose first line is the password that root gets in a new store; the variable "
-            "ELANUS_ROOT_PASSWORD may hold it instead. Without either it is Milvus, on loopback alone."
+            description="File whose first line is the initial password of root in a new store; ELANUS_ROOT_PASSWORD "
+            "may hold it instead. Without either, the password is Milvus, which is accepted only on "
+            "loopback."
         ),
     ] = ""
 
 
 class StorageSettings(Section, frozen=True, kw_only=True):
-    """The folder that holds everything."""
+    """The data directory and snapshot locations."""
 
-    data: Annotated[str, Meta(min_length=1, description="Folder of the store; made if missing.")] = "./elanus-data"
+    data: Annotated[str, Meta(min_length=1, description="Data directory; created if missing.")] = "./elanus-data"
     free_bytes_min: Annotated[
         int,
-        Meta(ge=0, description="Writes are refused, retriably, while the disk has less room than this."),
+        Meta(ge=0, description="Writes get a retriable error while the disk has fewer free bytes than this."),
     ] = 64 * MIB
     scrub_interval_s: Annotated[
         float,
@@ -153,9 +158,9 @@ class StorageSettings(Section, frozen=True, kw_only=True):
     places: Annotated[
         str,
         Meta(
-            description="Places outside of the store to which clients may export snapshots, and from which they may "
-            "restore them, by URL (s3://BUCKET/PREFIX, az://…, gs://…, file:///FOLDER), several with commas; what is "
-            "below them is allowed, too. Empty: folders of the store itself alone. See docs/backup.md."
+            description="Comma-separated URLs (s3://BUCKET/PREFIX, az://…, gs://…, file:///DIRECTORY) outside the "
+            "store to which clients may export snapshots and from which they may restore them, including "
+            "paths below them. Empty: only directories within the store. See docs/backup.md."
         ),
     ] = ""
 
@@ -165,11 +170,11 @@ class LogSettings(Section, frozen=True, kw_only=True):
 
     pchannel_count: Annotated[
         int,
-        Meta(ge=1, le=256, description="Physical channels of a new store; fixed once the store is made."),
+        Meta(ge=1, le=256, description="Number of physical channels (pchannels); fixed when the store is created."),
     ] = 4
     file_bytes_max: Annotated[
         int,
-        Meta(ge=64 * KIB, le=4 * GIB, description="A log file of this size is followed by a new one."),
+        Meta(ge=64 * KIB, le=4 * GIB, description="Size at which a new WAL file is started."),
     ] = 64 * MIB
     bytes_max: Annotated[
         int,
@@ -189,7 +194,7 @@ class LogSettings(Section, frozen=True, kw_only=True):
 
 
 class SegmentSettings(Section, frozen=True, kw_only=True):
-    """Growing data and its flush into immutable segments."""
+    """Growing segments, flushing and segment sizes."""
 
     flush_bytes_max: Annotated[
         int,
@@ -197,33 +202,33 @@ class SegmentSettings(Section, frozen=True, kw_only=True):
     ] = 128 * MIB
     flush_idle_s: Annotated[
         float,
-        Meta(ge=0.1, le=86400.0, description="A growing segment without new rows for so long is flushed."),
+        Meta(ge=0.1, le=86400.0, description="A growing segment is flushed after this many seconds without writes."),
     ] = 600.0
     segment_bytes_max: Annotated[
         int,
-        Meta(ge=64 * KIB, le=64 * GIB, description="Compaction makes no segment larger than this."),
+        Meta(ge=64 * KIB, le=64 * GIB, description="Maximum size of a segment produced by compaction."),
     ] = 1 * GIB
     loaded_bytes_max: Annotated[
         int,
         Meta(
             ge=0,
-            description="A load is refused when the segments of a query node, with their indexes, would take more "
-            "memory than this. 0: never, as what is mapped is given back when memory is short.",
+            description="A load is rejected if a query node's segments and their indexes would need more memory than "
+            "this. 0: no limit, since memory-mapped pages can be reclaimed.",
         ),
     ] = 0
     growing_bytes_max: Annotated[
         int,
-        Meta(ge=1 * MIB, description="Writes are refused, retriably, while growing data takes more than this."),
+        Meta(ge=1 * MIB, description="Writes get a retriable error while growing data exceeds this size."),
     ] = 2 * GIB
 
 
 class CompactionSettings(Section, frozen=True, kw_only=True):
-    """Merging small segments and folding in deletes, in the background."""
+    """Background compaction, which merges small segments and applies deletes."""
 
-    enabled: Annotated[bool, Meta(description="Whether compaction starts by itself.")] = True
+    enabled: Annotated[bool, Meta(description="Whether compaction runs automatically.")] = True
     segment_count_min: Annotated[
         int,
-        Meta(ge=2, le=1024, description="So many small segments of a partition are merged at once."),
+        Meta(ge=2, le=1024, description="Number of small segments in a partition that triggers a merge."),
     ] = 4
     deleted_ratio_min: Annotated[
         float,
@@ -231,114 +236,118 @@ class CompactionSettings(Section, frozen=True, kw_only=True):
     ] = 0.2
     retention_ms: Annotated[
         int,
-        Meta(ge=0, description="Deleted rows younger than this stay readable at an explicit earlier timestamp."),
+        Meta(
+            ge=0,
+            description="How long deleted rows stay visible to reads at an explicit earlier timestamp, in milliseconds.",
+        ),
     ] = 300_000
 
 
 class ComputeSettings(Section, frozen=True, kw_only=True):
-    """Threads for searches."""
+    """Search threads."""
 
     serving_threads: Annotated[
         int,
-        Meta(ge=0, le=1024, description="Threads that search; 0 means one per core."),
+        Meta(ge=0, le=1024, description="Number of search threads; 0 means one per core."),
     ] = 0
 
 
 class LoggingSettings(Section, frozen=True, kw_only=True):
-    """What is written to standard error, one line per event."""
+    """Logging to standard error, one line per event."""
 
     level: Annotated[
         Literal["debug", "info", "warning", "error"],
-        Meta(description="Least serious event that is written."),
+        Meta(description="Lowest severity that is logged."),
     ] = "warning"
     format: Annotated[
         Literal["text", "json"],
-        Meta(description="text: `key=value` pairs for people. json: one object a line for machines."),
+        Meta(description="text: readable `key=value` pairs. json: one JSON object per line."),
     ] = "text"
 
 
 class ClusterSettings(Section, frozen=True, kw_only=True):
-    """A cluster: each role a process. What the processes share, and how they reach one another."""
+    """Cluster mode, with one process per role: the shared stores and the network between nodes."""
 
     meta: Annotated[
         str,
-        Meta(description="Metadata that all share: etcd://HOST:PORT[,HOST:PORT]/PREFIX, or etcds:// for TLS."),
+        Meta(description="The shared metadata store: etcd://HOST:PORT[,HOST:PORT]/PREFIX, or etcds:// for TLS."),
     ] = ""
     meta_history_s: Annotated[
         float,
         Meta(
             ge=0.0,
             le=86400.0,
-            description="How long etcd keeps what was changed, in seconds: the active coordinator compacts what is "
-            "older, for all that use this etcd. 0: leaves an etcd alone that others compact.",
+            description="Seconds of history that etcd retains. The active coordinator compacts older revisions, which "
+            "affects all users of this etcd. 0: never compact, for an etcd that is compacted externally.",
         ),
     ] = 300.0
     meta_quota_bytes: Annotated[
         int,
         Meta(
             ge=MIB,
-            description="Size at which etcd refuses writes (its `--quota-backend-bytes`), for the warning of "
-            "`elanus status`; etcd 3.6 and later tells it.",
+            description="etcd's storage quota (its `--quota-backend-bytes`), used for the warning in `elanus status`. "
+            "etcd 3.6 and later reports its own.",
         ),
     ] = 2 * GIB
     store: Annotated[
         str,
         Meta(
-            description="Objects that all share: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX, or "
-            "file:///FOLDER for processes of one machine."
+            description="The shared object store: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX, or "
+            "file:///DIRECTORY for processes on one machine."
         ),
     ] = ""
     wal: Annotated[
         str,
         Meta(
-            description="The log: store:// keeps it on the objects, kafka://HOST:PORT[,HOST:PORT…]/PREFIX or "
-            "pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX on topics."
+            description="The write-ahead log: store:// keeps it in the object store, and "
+            "kafka://HOST:PORT[,HOST:PORT…]/PREFIX or pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX in "
+            "topics."
         ),
     ] = "store://"
     cache: Annotated[
         str,
         Meta(
-            description="The one folder that a process writes to; nothing is lost with it. "
-            "Empty: the user's own cache folder."
+            description="Cache directory, the only one that a process writes to; nothing is lost if it is deleted. "
+            "Empty: the user's cache directory."
         ),
     ] = ""
     cache_bytes_max: Annotated[
         int,
-        Meta(
-            ge=MIB, description="Objects of a remote store that a process keeps in its cache folder, the least used go."
-        ),
+        Meta(ge=MIB, description="Size limit of a process's disk cache of remote objects; the least used are evicted."),
     ] = 16 * GIB
-    host: Annotated[str, Meta(description="Address on which a process listens for the others.")] = "127.0.0.1"
-    port: Annotated[Port, Meta(description="Port for the others; 0 takes a free one.")] = 0
+    host: Annotated[str, Meta(description="Address on which a process listens for other nodes.")] = "127.0.0.1"
+    port: Annotated[Port, Meta(description="Port for other nodes; 0 picks a free one.")] = 0
     advertise: Annotated[
         str,
-        Meta(description="Host under which the others reach this process. Empty: `cluster.host`."),
+        Meta(description="Host name at which other nodes reach this process. Empty: `cluster.host`."),
     ] = ""
     unix_path: Annotated[
         str,
         Meta(
-            description="Unix socket to listen on instead of `cluster.host` and `cluster.port`, for processes of one "
-            "machine: a whole path without #, at most 100 bytes. Empty: none."
+            description="Unix socket to listen on instead of `cluster.host` and `cluster.port`, for processes on one "
+            "machine: an absolute path without #, at most 100 bytes. Empty: none."
         ),
     ] = ""
     labels: Annotated[
         str,
         Meta(
             pattern=r"^([^=,]+=[^=,]*(,[^=,]+=[^=,]*)*)?$",
-            description="What resource groups may ask of a query node: KEY=VALUE[,KEY=VALUE].",
+            description="Labels by which resource groups select a query node: KEY=VALUE[,KEY=VALUE].",
         ),
     ] = ""
     lease_s: Annotated[
         float,
-        Meta(ge=0.5, le=600.0, description="A process that was not heard of for so long is replaced, in seconds."),
+        Meta(
+            ge=0.5, le=600.0, description="Lease duration, in seconds: a node that is silent for this long is replaced."
+        ),
     ] = 15.0
     patience_s: Annotated[
         float,
         Meta(
             ge=0.0,
             le=3600.0,
-            description="How long a proxy repeats a call while a shard or the coordinator moves, in seconds; longer "
-            "than a lease and a take-over. 0: the lease and ten seconds.",
+            description="How long a proxy retries a call during a shard or coordinator failover, in seconds. Must "
+            "exceed the lease plus the takeover time. 0: the lease plus ten seconds.",
         ),
     ] = 0.0
     reply_bytes_max: Annotated[
@@ -346,23 +355,26 @@ class ClusterSettings(Section, frozen=True, kw_only=True):
         Meta(
             ge=KIB,
             le=INTERNAL_MESSAGE_BYTES_MAX // 2,
-            description="A result that one process owes another and that is larger than this is handed over "
-            "through the object store.",
+            description="Results larger than this are passed between nodes through the object store (spilled).",
         ),
     ] = 64 * MIB
     spill_ttl_s: Annotated[
         float,
-        Meta(ge=1.0, le=86400.0, description="How long such a result is kept for who asked for it, in seconds."),
+        Meta(ge=1.0, le=86400.0, description="How long a spilled result is retained for its reader, in seconds."),
     ] = 300.0
     tls_certificate: Annotated[
         str,
-        Meta(description="PEM file of this process's certificate. Empty: calls between processes are not encrypted."),
+        Meta(description="PEM file with this node's certificate. Empty: traffic between nodes is not encrypted."),
     ] = ""
-    tls_key: Annotated[str, Meta(description="PEM file of the certificate's private key.")] = ""
-    tls_authority: Annotated[str, Meta(description="PEM file of the authority that signed every certificate.")] = ""
+    tls_key: Annotated[str, Meta(description="PEM file with the certificate's private key.")] = ""
+    tls_authority: Annotated[
+        str, Meta(description="PEM file with the certificate authority (CA) that signed every node's certificate.")
+    ] = ""
     tls_name: Annotated[
         str,
-        Meta(description="Name that every process's certificate carries. Empty: the host that it is reached by."),
+        Meta(
+            description="Name to verify in every node's certificate. Empty: the host name at which the node is reached."
+        ),
     ] = ""
 
 
@@ -371,12 +383,12 @@ class EmbeddedSettings(Section, frozen=True, kw_only=True):
 
     idle_exit_s: Annotated[
         float,
-        Meta(ge=0.0, le=86400.0, description="The helper leaves so long after its last client, in seconds."),
+        Meta(ge=0.0, le=86400.0, description="Seconds after its last client disconnects at which the helper exits."),
     ] = 10.0
 
 
 class Settings(Section, frozen=True, kw_only=True):
-    """The whole tree."""
+    """The root of the settings tree."""
 
     server: ServerSettings = ServerSettings()
     access: AccessSettings = AccessSettings()
@@ -395,7 +407,7 @@ class Settings(Section, frozen=True, kw_only=True):
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """One leaf of the tree, described."""
+    """The description of one setting."""
 
     name: str
     kind: str
@@ -413,7 +425,7 @@ class Setting(msgspec.Struct, frozen=True):
 
 @cache
 def describe() -> tuple[Setting, ...]:
-    """Every setting in the order of the tree. This takes a while, and each command asks several times."""
+    """Describe every setting, in declaration order. Cached, because it is slow and called several times."""
     return tuple(
         _describe_field(f"{section.name}.{field.name}", field)
         for section in msgspec.structs.fields(Settings)
@@ -426,9 +438,9 @@ def load(
     environment: Mapping[str, str] | None = None,
     flags: Mapping[str, str | int | float] | None = None,
 ) -> Settings:
-    """The tree from all sources; `flags` are keyed `section.name`, None values are not allowed.
+    """Load the settings from all sources. `flags` are keyed by `section.name` and must not be None.
 
-    Raises SettingsError, before anything is started, for an unknown name, a wrong value or a broken relation.
+    Raises SettingsError for an unknown name, an invalid value or conflicting values.
     """
     tree: dict[str, dict[str, Any]] = {}
     origin: dict[str, str] = {}
@@ -448,7 +460,7 @@ def load(
 
 
 def explain(name: str) -> str:
-    """What would be right for the setting `name`: kind, bounds and default."""
+    """Describe the valid values of setting `name`: its type, bounds and default."""
     for setting in describe():
         if setting.name == name:
             bounds = f" {setting.bounds}" if setting.bounds else ""
@@ -457,15 +469,16 @@ def explain(name: str) -> str:
 
 
 def markdown() -> str:
-    """The text of docs/settings.md."""
+    """Return the text of docs/settings.md."""
     lines = [
         "# Settings",
         "",
-        "Made by `elanus settings --markdown`. A setting comes, in rising priority, from its default, the TOML file",
+        "Generated by `elanus settings --markdown`. In rising priority, a setting comes from its default, "
+        "the TOML file",
         "given by `--config` or `ELANUS_CONFIG` (a table per section), its environment variable, and the command line",
-        "(`--set section.name=value`, or the flag of its own that the common ones have).",
+        "(`--set section.name=value`, or a dedicated flag for the common ones).",
         "",
-        "Four more variables are read: `ELANUS_CONFIG` names the TOML file, `ELANUS_RUNTIME_DIR` the private folder",
+        "Four more variables are read: `ELANUS_CONFIG` names the TOML file, `ELANUS_RUNTIME_DIR` the private directory",
         "for the sockets of embedded helpers (default: `/tmp/elanus-<uid>`), `ELANUS_ROOT_PASSWORD` may hold the first",
         "password of root ([access](#access)), and `ELANUS_TOKEN` the `USER:PASSWORD` of commands that call a server.",
     ]
@@ -502,7 +515,7 @@ def _from_file(path: str) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for section, table in document.items():
         if not isinstance(table, dict):
-            raise SettingsError(f"{path}: {section!r} stands outside a table; settings are written under [section]")
+            raise SettingsError(f"{path}: {section!r} is outside a table; put settings under [section]")
         for name, value in table.items():
             values[f"{section}.{name}"] = value
     return values
@@ -537,7 +550,7 @@ def _convert(tree: dict[str, dict[str, Any]], origin: Mapping[str, str]) -> Sett
 
 def _leaf(name: str, value: object, kind: Any, origin: Mapping[str, str]) -> object:
     try:
-        # Text from the environment and the command line may stand for a number or a truth value; a file has types.
+        # Strings from the environment and the command line are coerced to numbers and booleans; TOML is typed.
         return msgspec.convert(value, kind, strict=not isinstance(value, str))
     except msgspec.ValidationError as error:
         raise SettingsError(
@@ -563,18 +576,21 @@ def _check_relations(settings: Settings) -> None:
         if len(path.encode()) > UNIX_PATH_BYTES_MAX:
             raise SettingsError(f"{name} is longer than {UNIX_PATH_BYTES_MAX} bytes: {path}")
     if cluster.unix_path and (cluster.unix_path[0] != "/" or "#" in cluster.unix_path):
-        raise SettingsError(f"cluster.unix_path = {cluster.unix_path} must begin with / and hold no #")
+        raise SettingsError(f"cluster.unix_path = {cluster.unix_path} must begin with / and must not contain #")
     if bool(server.tls_certificate) != bool(server.tls_key):
         raise SettingsError("server.tls_certificate and server.tls_key go together")
     if server.tls_authority and not server.tls_certificate:
-        raise SettingsError("server.tls_authority needs server.tls_certificate: only over TLS do clients show theirs")
+        raise SettingsError(
+            "server.tls_authority needs server.tls_certificate: clients can present their certificates only over TLS"
+        )
     tls = [cluster.tls_certificate, cluster.tls_key, cluster.tls_authority]
     if any(tls) and not all(tls):
         raise SettingsError("cluster.tls_certificate, cluster.tls_key and cluster.tls_authority go together")
     if cluster.patience_s and cluster.patience_s <= cluster.lease_s + TAKE_OVER_S:
         raise SettingsError(
-            f"cluster.patience_s = {cluster.patience_s} ends before a process that dies is replaced; it must be more "
-            f"than cluster.lease_s and {TAKE_OVER_S:.0f} s, which are {cluster.lease_s + TAKE_OVER_S}"
+            f"cluster.patience_s = {cluster.patience_s} ends before a crashed process is replaced; it must "
+            f"be more than cluster.lease_s plus {TAKE_OVER_S:.0f} s, which is "
+            f"{cluster.lease_s + TAKE_OVER_S}"
         )
     if server.port and server.port == server.metrics_port:
         raise SettingsError(f"server.port and server.metrics_port are both {server.port}; they must differ")
@@ -609,7 +625,7 @@ def _bounds(schema: Mapping[str, Any]) -> str:
 
 
 def _nearest(name: str) -> str:
-    """A hint with the known name most like `name`."""
+    """Return a "did you mean" hint for an unknown setting name."""
     names = [setting.name for setting in describe()]
     leaves = [known for known in names if known.rpartition(".")[2] == name.rpartition(".")[2]]
     near = leaves or difflib.get_close_matches(name, names, n=1)

@@ -85,7 +85,7 @@ def test_what_concerns_several_processes_is_said_once() -> None:
         for number, process in enumerate(found, 1)
     ]
     (told,) = warnings(nodes, 0)
-    assert told.startswith("proxy 1, proxy 2: whoever reaches 0.0.0.0:19530 can read")
+    assert told.startswith("proxy 1, proxy 2: anyone who can reach 0.0.0.0:19530 can read")
 
 
 def test_machines_read_it() -> None:

@@ -238,7 +238,7 @@ class CompactionSettings(Section, frozen=True, kw_only=True):
         int,
         Meta(
             ge=0,
-            description="How long deleted rows stay visible to reads at an explicit earlier timestamp, in milliseconds.",
+            description="How long deleted rows stay visible to reads at an earlier timestamp, in milliseconds.",
         ),
     ] = 300_000
 

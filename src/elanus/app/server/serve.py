@@ -125,7 +125,7 @@ def warn_of_open_port(host: str, *, is_guarded: bool = False) -> None:
     if not is_guarded and not is_loopback(host):
         sys.stderr.write(
             f"elanus: warning: {host} can be reached from other machines, and nothing controls access: "
-            "whoever reaches the port can read and delete everything\n"
+            "anyone who can reach the port can read and delete everything\n"
         )
 
 

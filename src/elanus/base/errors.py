@@ -17,12 +17,12 @@ class Action(Enum):
 
     FIX_REQUEST = "fix the request"
     RETRY = "retry"
-    ELSEWHERE = "ask elsewhere"
+    ELSEWHERE = "retry on another node"
     UNKNOWN = "outcome unknown: read before writing again"
     CORRUPTED = "stop and repair the data"
-    FENCED = "stop: somebody newer owns this"
-    UNSUPPORTED = "not served"
-    REPORT = "report it: a fault of the server's own"
+    FENCED = "stop: a newer owner has taken over"
+    UNSUPPORTED = "not supported"
+    REPORT = "report it: internal server error"
 
 
 PASSING: Final = frozenset({Action.RETRY, Action.ELSEWHERE, Action.UNKNOWN})

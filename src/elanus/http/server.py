@@ -1,4 +1,4 @@
-"""Listening, and the end."""
+"""The server: listening sockets and graceful shutdown."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from elanus.http.server_state import Host
 from elanus.http.tls import TlsTransport
 
 BACKLOG: Final = 1024
-"""Connections that the system accepts ahead of us."""
+"""The listen backlog."""
 _AGE_SPREAD: Final = 0.1
-"""Connections that began together don't all end together."""
+"""Jitter on the maximum connection age, so that connections opened together do not close together."""
 
 
 class Server:
-    """Serves a site on any number of addresses. Make it on the event loop; `stop` once."""
+    """Serves a `Site` on any number of addresses. Create it on the event loop, and call `stop` once."""
 
     def __init__(
         self, site: Site, *, report: Callable[[BaseException], None], limits: HttpLimits | None = None
@@ -30,20 +30,25 @@ class Server:
         self._listening: list[asyncio.Server] = []
 
     def tell_time(self, now_s: Callable[[], float]) -> None:
-        """Date the answers of plain requests by this clock (seconds since 1970)."""
+        """Set the clock, in seconds since 1970, for the `date` header of plain responses."""
         self._host.now_s = now_s
 
     def limit_age(self, seconds: float, uniform: Callable[[], float]) -> None:
-        """Ask each connection to end after about that time, so that clients behind a balancer of connections spread
-        anew over the servers there are. `uniform`: chance, in [0, 1)."""
+        """Retire each connection after about `seconds`, so that clients behind an L4 load balancer are rebalanced.
+
+        `uniform` returns random numbers in [0, 1).
+        """
         self._host.age_s_max = lambda: seconds * (1 - _AGE_SPREAD + 2 * _AGE_SPREAD * uniform())
 
     async def listen(
         self, host: str, port: int, *, tls: Callable[[], ssl.SSLContext] | None = None, shares_port: bool = False
     ) -> int:
-        """Take connections on a TCP port (0: a free one); gives the port. `tls` gives the context of the next
-        connection (see `tls.serving_context`), so that certificates may change. `shares_port`: other processes listen
-        on it, too. OSError when it is taken, or `host` is none of this machine."""
+        """Listen on a TCP port (0: any free port) and return the port.
+
+        `tls` returns the context for each new connection (see `tls.serving_context`), so certificates can be rotated.
+        With `shares_port`, other processes may listen on the same port. Raises OSError if the port is in use or `host`
+        is not a local address.
+        """
 
         server = await self._host.loop.create_server(
             partial(self._connected, tls), host, port, backlog=BACKLOG, reuse_port=shares_port or None
@@ -57,19 +62,19 @@ class Server:
         self._listening.append(await self._host.loop.create_server(partial(self._connected, None), sock=sock))
 
     async def listen_at(self, path: str) -> None:
-        """Take connections on a Unix socket. OSError."""
+        """Listen on a Unix socket. Raises OSError on failure."""
         server = await self._host.loop.create_unix_server(partial(self._connected, None), path, backlog=BACKLOG)
         self._listening.append(server)
 
     def _connected(self, tls: Callable[[], ssl.SSLContext] | None) -> asyncio.Protocol:
-        """Who speaks with the next connection."""
+        """Return the protocol for a new connection."""
         host = self._host
         if len(host.connections) >= host.connections_max:
             return _Full()
         return Greeting(host) if tls is None else TlsTransport(host, tls(), Greeting(host))
 
     async def stop(self, grace_s: float) -> None:
-        """Take no more connections; let what is under way end within `grace_s`, then cut off the rest."""
+        """Stop accepting connections, let requests in flight finish within `grace_s`, then abort the rest."""
         for server in self._listening:
             server.close()
         host = self._host
@@ -85,15 +90,15 @@ class Server:
 
 
 class _Full(asyncio.Protocol):
-    """For a connection that is one too many."""
+    """The protocol of a connection that exceeds the connection limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Hang up."""
+        """Abort the connection."""
         cast("asyncio.Transport", transport).abort()
 
 
 async def _moment(loop: asyncio.AbstractEventLoop) -> None:
-    """A hundredth of a second."""
+    """Sleep for 10 ms."""
     over: asyncio.Future[None] = loop.create_future()
     loop.call_later(0.01, over.set_result, None)
     await over

@@ -32,7 +32,7 @@ JSON_BYTES_MAX: Final = 65536
 JSON_DEPTH_MAX: Final = 256
 """Nesting levels in a JSON value, and steps in a path into one."""
 GEOMETRY_DEPTH_MAX: Final = 64
-FILLED_BYTES_MAX: Final = 256 * MIB
+FILLED_BYTES_MAX: Final = 512 * MIB
 """Nulls and defaults that the server fills in for one write."""
 COLLECTION_COUNT_MAX: Final = 65536
 DATABASE_COUNT_MAX: Final = 64

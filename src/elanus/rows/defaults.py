@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.limits import FILLED_BYTES_MAX, MIB
 from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type
 from elanus.model.elements import all_null
 from elanus.model.errors import BadParameterError
@@ -16,6 +17,7 @@ from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 
 EMPTY_OBJECT: Final = b"{}"
+_OFFSET_BYTES: Final = 8
 
 
 def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count: int) -> dict[int, Column]:
@@ -35,6 +37,29 @@ def complete(schema: CollectionSchema, columns: Mapping[str, Column], row_count:
             column = absent(field, row_count)
         result[field.field_id] = column
     return result
+
+
+def check_filled(fields: Iterable[FieldSchema], row_count: int, bytes_max: int = FILLED_BYTES_MAX) -> None:
+    """Raise BadParameterError if nulls or defaults in these fields of `row_count` rows would exceed `bytes_max`."""
+    sizes = {field.name: row_count * filler_bytes(field) for field in fields}
+    if sum(sizes.values()) > bytes_max:
+        raise BadParameterError(
+            f"the nulls and defaults of {row_count} rows would take {sum(sizes.values()) // MIB} MiB, most of it in "
+            f"field {max(sizes, key=sizes.__getitem__)}, and the limit is {bytes_max // MIB} MiB: "
+            "write fewer rows at once"
+        )
+
+
+def fixed_bytes(field: FieldSchema) -> int:
+    """Return the size of one value of a numeric or dense vector field; 0 for types of variable size."""
+    dtype = NUMPY_DTYPES.get(field.data_type)
+    return 0 if dtype is None else np.dtype(dtype).itemsize * (field.width if field.data_type.is_vector else 1)
+
+
+def filler_bytes(field: FieldSchema) -> int:
+    """Return the size of the field's default or null in one row."""
+    default = field.default.encode() if isinstance(field.default, str) else field.default
+    return fixed_bytes(field) or _OFFSET_BYTES + (len(default) if isinstance(default, bytes) else 0)
 
 
 def missing_part(schema: CollectionSchema, part: FieldSchema, columns: Mapping[str, Column]) -> Column:

@@ -6,6 +6,7 @@ or base64. Whole columns are converted at once; the offending row is searched fo
 
 from __future__ import annotations
 
+import math
 from base64 import b64decode
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Any, Final
@@ -15,7 +16,8 @@ import numpy as np
 import pyarrow as pa
 
 from elanus.base.errors import ElanusError
-from elanus.model.columns import NUMPY_DTYPES, Column, arrow_type, as_stored
+from elanus.base.limits import FILLED_BYTES_MAX
+from elanus.model.columns import NUMPY_DTYPES, Column, Mask, Values, arrow_type, as_stored
 from elanus.model.elements import null_vectors, with_nulls
 from elanus.model.requests import IncomingField
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema, FieldSchema
@@ -131,9 +133,7 @@ def incoming(field: FieldSchema, values: list[Any]) -> IncomingField:
     except (TypeError, ValueError, OverflowError, RecursionError, pa.ArrowException) as error:
         raise WrittenValueError(_fault(field, given, error)) from error
     if absent.any():
-        places = np.cumsum(~absent) - 1
-        places[absent] = len(given)
-        column = Column(_with_filler(field, column).take(places).values, ~absent)
+        column = _with_nulls(field, column.values, ~absent)
     return IncomingField(
         name=field.name,
         data_type=field.data_type,
@@ -143,14 +143,20 @@ def incoming(field: FieldSchema, values: list[Any]) -> IncomingField:
     )
 
 
-def _with_filler(field: FieldSchema, column: Column) -> Column:
-    """Append one placeholder value, to be used for null rows."""
-    values = column.values
+def _with_nulls(field: FieldSchema, values: Values, valid: Mask) -> Column:
+    """Spread the values over the valid rows. Raises WrittenValueError if the column would be too large."""
     if isinstance(values, np.ndarray):
-        width = (1, values.shape[1] or field.width) if values.ndim == 2 else (1,)
-        return Column(np.concatenate([values.reshape(-1, *width[1:]), np.zeros(width, values.dtype)]))
+        shape = (len(valid), values.shape[1] or field.width) if values.ndim == 2 else (len(valid),)
+        if math.prod(shape) * values.itemsize > FILLED_BYTES_MAX:
+            raise WrittenValueError(
+                f"field {field.name} is too large with its nulls filled in: write fewer rows at once"
+            )
+        whole = np.zeros(shape, values.dtype)
+        whole[valid] = values.reshape(-1, *shape[1:])
+        return Column(whole, valid)
     empty: Any = [] if pa.types.is_large_list(values.type) else "" if pa.types.is_large_string(values.type) else b""
-    return Column(pa.concat_arrays([values, pa.array([empty], values.type)]))
+    places = np.where(valid, np.cumsum(valid) - 1, len(values))
+    return Column(pa.concat_arrays([values, pa.array([empty], values.type)]).take(pa.array(places)), valid)
 
 
 def _fault(field: FieldSchema, values: list[Any], error: Exception) -> str:

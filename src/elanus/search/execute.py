@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -53,6 +54,16 @@ from elanus.search.merging.reduce import empty_hits, key_ranks, merge_hits, merg
 from elanus.search.parallel import Lanes
 from elanus.search.ranking.boost import boosted
 from elanus.search.ranking.function_chain import chained
+from elanus.search.sizing import (
+    HIT_BYTES,
+    SMALL_ROWS,
+    SORTING_BYTES,
+    Partials,
+    check_answer,
+    of_all_chunks,
+    query_chunks,
+    taken_bytes,
+)
 from elanus.segment.growing import GrowingReader
 from elanus.segment.reader import SegmentReader, Visibility
 from elanus.segment.vector_columns import query_array
@@ -88,6 +99,10 @@ class SegmentSearch(NamedTuple):
     def first_k(self) -> int:
         """Number of nearest rows to fetch in the first round."""
         return min(self.vector.k + self._orders_ties, self.passing)
+
+    def of_queries(self, queries: np.ndarray) -> SegmentSearch:
+        """Return the same search for other queries."""
+        return self._replace(vector=msgspec.structs.replace(self.vector, queries=queries))
 
     def next_k(self, k: int, nearest: BestRows, hits: Hits) -> int:
         """Return k for the next round, or 0 if `hits`, made from the `k` nearest rows, are final.
@@ -183,11 +198,16 @@ class Execution:
             one = SegmentSearch(reader, vector, metric, vectors, mask, boosts, lists, loop_time)
             if not one.passing:
                 return None
-            if grouping is None:
-                return await self._search_one(one, read)
-            return await (self._search_groups(one, read) if lists is None else self._search_owners(one, read))
+            return await self._search_sized(one, read)
 
-        parts = [hits for hits in await self._lanes.each(readers, hits_of) if hits is not None]
+        partials = Partials[Hits](self._compute, read, partial(_merged_before_chain, vector))
+
+        async def add_hits(place: int) -> None:
+            if (hits := await hits_of(readers[place])) is not None:
+                await partials.add(place, hits, len(hits.scores))
+
+        await self._lanes.each(range(len(readers)), add_hits)
+        parts = partials.parts
         if not parts:
             return without_hits(readers, len(vector.queries), read.output_field_ids, visibility.timestamp)
         if len(parts) == 1 and vector.node_chain is None:
@@ -206,6 +226,26 @@ class Execution:
         if valid is None:
             return mask
         return RowMask.of(valid if mask is None else mask.keep & valid)
+
+    async def _search_sized(self, one: SegmentSearch, read: ShardRead) -> Hits:
+        """Search one segment, in chunks of queries if it has many hits. Raises RequestError if it has too many."""
+        vector, grouping = one.vector, one.vector.grouping
+        search = (
+            self._search_one if grouping is None else self._search_groups if one.lists is None else self._search_owners
+        )
+        hit_count = min(vector.k * (1 if grouping is None else grouping.size), one.passing)
+        if hit_count * len(vector.queries) <= SMALL_ROWS:
+            return await search(one, read)
+        field_bytes = sum(one.reader.value_bytes(field_id) for field_id in read.output_field_ids)
+        if vector.radius is None and grouping is None:  # Otherwise there may be far fewer hits.
+            check_answer(read, len(vector.queries) * hit_count * (HIT_BYTES + field_bytes))
+        chunks: list[Hits] = []
+        size_bytes = 0
+        for queries in query_chunks(vector.queries, hit_count * (SORTING_BYTES + field_bytes)):
+            chunks.append(await search(one.of_queries(queries), read))
+            size_bytes += chunks[-1].nbytes
+            check_answer(read, size_bytes)
+        return chunks[0] if len(chunks) == 1 else await self._compute.run(of_all_chunks, chunks)
 
     async def _search_groups(self, one: SegmentSearch, read: ShardRead) -> Hits:
         """Return the top k groups of one segment."""
@@ -249,12 +289,20 @@ class Execution:
         while True:
             nearest = await self._nearest(one, k)
             cost_us = nearest.rows.size * (HIT_US + BYTE_US * row_bytes(one.reader, read.output_field_ids))
+            if k == one.first_k and nearest.rows.size > SMALL_ROWS and read.output_field_ids:
+                check_answer(read, taken_bytes(one.reader, read.output_field_ids, nearest.rows[nearest.rows >= 0]))
             hits = await run_weighed(
                 self._compute, cost_us, self.as_hits, one, nearest, read.output_field_ids, read.at_timestamp
             )
             k = one.next_k(k, nearest, hits)
             if not k:
                 return hits
+            if k * len(one.vector.queries) > SMALL_ROWS:  # Ties can make k as large as the segment.
+                chunks = query_chunks(
+                    one.vector.queries, k * (SORTING_BYTES + row_bytes(one.reader, read.output_field_ids))
+                )
+                if len(chunks) > 1:
+                    return of_all_chunks([await self._search_one(one.of_queries(chunk), read) for chunk in chunks])
 
     def as_hits(self, one: SegmentSearch, nearest: BestRows, field_ids: Sequence[int], timestamp: int) -> Hits:
         """Convert the nearest rows to hits: apply boosts and the segment chain, and deduplicate keys."""
@@ -316,12 +364,17 @@ class Execution:
             cost_us = 0.0 if keys is None else HIT_US * len(keys)
             return await run_weighed(compute, cost_us, matching_rows, reader, filter_, visibility, schema, masking)
 
-        async def found_in(reader: SegmentReader) -> Found:
+        partials = Partials[Found](self._compute, read, partial(merged, read=read))
+
+        async def add_found(place: int) -> None:
+            reader = readers[place]
             rows = await rows_of(reader)
             cost_us = _answering_us(reader, len(rows), read)
-            return await run_weighed(self._compute, cost_us, _found, reader, rows, read, filter_, visibility.timestamp)
+            found = await run_weighed(self._compute, cost_us, _found, reader, rows, read, filter_, visibility.timestamp)
+            await partials.add(place, found, 0 if read.count_only else found.row_count)
 
-        parts = await self._lanes.each(readers, found_in)
+        await self._lanes.each(range(len(readers)), add_found)
+        parts = partials.parts
         timestamp = visibility.timestamp
         if not parts and read.aggregation is not None:
             return no_groups(schema, read.aggregation, timestamp)
@@ -355,6 +408,10 @@ def _owners_of(one: SegmentSearch, nearest: BestRows, read: ShardRead, is_last: 
         nearest = BestRows(nearest.scores, np.where(is_open, -1, nearest.rows))
     hits = one.hits(nearest, read.output_field_ids, read.at_timestamp)
     return merge_searched([msgspec.structs.replace(hits, groups=hits.keys)], one.vector)
+
+
+def _merged_before_chain(vector: VectorQuery, parts: Sequence[Hits]) -> Hits:
+    return merge_searched(parts, msgspec.structs.replace(vector, node_chain=None))
 
 
 def merged_on_node(parts: Sequence[Hits], vector: VectorQuery) -> Hits:
@@ -405,6 +462,8 @@ def _found(reader: SegmentReader, rows: Rows, read: ShardRead, filter_: Filter, 
         rows = rows[ordered_rows(columns, read.order, np.arange(len(rows)), read.limit)]
     elif read.limit >= 0:
         rows = rows[: read.limit]
+    if len(rows) > SMALL_ROWS:
+        check_answer(read, taken_bytes(reader, read.output_field_ids, rows))
     fields = {field_id: reader.column(field_id).take(rows) for field_id in read.output_field_ids}
     if filter_.elements is not None:
         fields[ELEMENT_PLACES_ID] = Column(element_places(filter_.elements, reader, rows))

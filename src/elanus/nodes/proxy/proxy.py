@@ -87,7 +87,7 @@ class Proxy(Frontend, ProxyCache):
             ImportCalls(coordinator),
             SnapshotCalls(coordinator),
             self._writer,
-            Upserter(runtime.clock, routes, ids, reader),
+            Upserter(runtime, routes, ids, reader),
             ReadDispatcher(runtime, reader, cache, routes, streaming_nodes),
             Maintenance(coordinator, cache, flusher),
             ServerStatus(coordinator, routes, self._admission),

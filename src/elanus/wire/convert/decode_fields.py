@@ -21,7 +21,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from elanus.base.chunked_numpy import repeated
-from elanus.base.limits import DIMENSION_MAX, GIB
+from elanus.base.limits import DIMENSION_MAX, FILLED_BYTES_MAX
 from elanus.model.columns import NUMPY_DTYPES, Column, Values, arrow_type, as_stored
 from elanus.model.elements import NULL_VALUES, null_vectors
 from elanus.model.errors import BadParameterError, RequestError, UnsupportedError
@@ -77,8 +77,6 @@ _MEMBER_ELEMENTS: Final[Mapping[str, DataType]] = {
 
 _OWN_FLAGS: Final = attrgetter("valid_data")
 """Gets the validity flags of the elements in one row of an array or vector array."""
-EXPANDED_BYTES_MAX: Final = 1 * GIB
-"""Size limit of a column after its omitted null rows are filled in."""
 _DIMENSION_MAX: Final = DIMENSION_MAX * 8
 """The dimension of binary vectors counts bits."""
 
@@ -411,7 +409,7 @@ def _vector_lists(data: bytes, entry: walk.Entry, name: str, dimension: int) -> 
         if not 0 < width <= DIMENSION_MAX or (lengths % width).any():
             raise BadParameterError(f"the vectors of field {name} are not of dimension {width}")
         counts, places = _with_nulls(lengths // width, flags, name)
-        if len(places) * width * dtype.itemsize > EXPANDED_BYTES_MAX:
+        if len(places) * width * dtype.itemsize > FILLED_BYTES_MAX:
             raise BadParameterError(f"field({name}) is too large when its nulls are filled in")
         lengths, sent, is_given = counts * width, values.reshape(-1, width), places >= 0
         values = null_vectors(kind, len(places), width)
@@ -460,7 +458,7 @@ def _full_length(values: Values, valid: npt.NDArray[np.bool_] | None, name: str)
     if len(values) != int(valid.sum()):
         raise BadParameterError(f"the length of valid_data of field({name}) is wrong")
     if isinstance(values, np.ndarray):
-        if len(valid) * values[:0].itemsize * int(np.prod(values.shape[1:])) > EXPANDED_BYTES_MAX:
+        if len(valid) * values[:0].itemsize * int(np.prod(values.shape[1:])) > FILLED_BYTES_MAX:
             raise BadParameterError(f"field({name}) is too large when its nulls are filled in")
         full = np.zeros((len(valid), *values.shape[1:]), values.dtype)
         full[valid] = values

@@ -7,12 +7,13 @@ results. `Routes` finds the node that serves each shard, and retries the whole r
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 import numpy as np
 
 from elanus.base.chunked_numpy import distinct
-from elanus.base.limits import QUERY_COUNT_MAX
+from elanus.base.limits import INTERNAL_MESSAGE_BYTES_MAX, OUTPUT_BYTES_MAX, QUERY_COUNT_MAX, RESPONSE_BYTES_MAX
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_weighed
 from elanus.functions.chains import Stage
@@ -47,12 +48,19 @@ from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, it
 from elanus.nodes.proxy.reads.shards import Shards
 from elanus.nodes.proxy.reads.strict_groups import FurtherRead, filled, further_reads, needs_filling
 from elanus.nodes.proxy.shard_router import Routes
+from elanus.rows.defaults import fixed_bytes
 from elanus.rows.routing import shards_of
 from elanus.search.fulltext.bm25_stats import at_moment, is_of_texts, question_of, weighed
 from elanus.search.grouping.collapse import BEST, collapsed
 from elanus.search.merging.order_by import ordered_hits
 from elanus.search.merging.reduce import merging_us
 from elanus.search.ranking.fusion import GroupOrder
+from elanus.search.sizing import HIT_BYTES, SMALL_ROWS
+
+ANSWER_COPIES: Final = 4
+"""Copies of an answer that exist at once while it is merged and encoded."""
+VARIABLE_VALUE_BYTES: Final = 256
+"""The size assumed for a string, JSON or array value before it is read."""
 
 
 class Reader:
@@ -136,6 +144,7 @@ class Reader:
             guarantee_timestamp=fresh.guarantee_timestamp,
             at_timestamp=fresh.at_timestamp,
             vector=vector,
+            answer_bytes_max=self._answer_bytes_max(entry, RESPONSE_BYTES_MAX),
             expire_before=self._expire_before(entry),
             expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
@@ -185,6 +194,13 @@ class Reader:
 
         Each shard serves all reads at one timestamp; with `one_moment`, the same one.
         """
+        working_bytes = sum([_working_bytes(entry, read) for read in reads])
+        if not working_bytes:
+            return await self._searched(entry, reads, one_moment)
+        async with self._runtime.memory.reserve(min(working_bytes, self._runtime.memory.request_bytes_max)):
+            return await self._searched(entry, reads, one_moment)
+
+    async def _searched(self, entry: CollectionEntry, reads: Sequence[ShardRead], one_moment: bool) -> list[Hits]:
         corpus = Corpus(entry.readable_partition_ids)
         moments: Sequence[int] = ()
         if len(entry.shards) == 1:
@@ -229,6 +245,10 @@ class Reader:
             answers.append((one, [own for (own,) in found]))
         return filled(read, hits, answers)
 
+    def _answer_bytes_max(self, entry: CollectionEntry, limit_bytes: int) -> int:
+        """Return the largest answer of one shard: `limit_bytes`, or less if the memory budget cannot hold that."""
+        return min(limit_bytes, self._runtime.memory.request_bytes_max // (ANSWER_COPIES + len(entry.shards) - 1))
+
     def _expire_before(self, entry: CollectionEntry) -> int:
         return entry.expire_before(self._runtime.clock.now_ms()) if entry.ttl_ms else 0
 
@@ -243,6 +263,8 @@ class Reader:
         check_elements(plan, bound)
         partition_ids = pinned_partitions(entry, bound, entry.partitions_to_read(request.partitions, "query"))
         fresh = freshness(request.consistency, entry, is_iterator=plan.is_iterator)
+        # Skipped rows and dynamic keys that are not asked for are read, but do not count against the output limit.
+        is_cut = plan.row_limit != plan.limit or bool(plan.outputs.keys)
         read = ShardRead(
             vchannel=entry.shards[0].vchannel,
             level=fresh.level,
@@ -259,13 +281,15 @@ class Reader:
             order=plan.order if plan.aggregation is None else (),
             aggregation=plan.aggregation,
             output_field_ids=plan.read_ids,
+            answer_bytes_max=self._answer_bytes_max(entry, INTERNAL_MESSAGE_BYTES_MAX if is_cut else OUTPUT_BYTES_MAX),
             ignore_growing=plan.ignore_growing,
             expire_before=self._expire_before(entry),
             expiry=entry.expiry(self._runtime.clock.now_ms()),
         )
         owners = _owners(entry, listed_keys(entry, bound, exact=False))
-        parts = await self.query_shards(owners, read, one_moment=plan.is_iterator)
-        return await run_weighed(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
+        async with self._runtime.memory.reserve(_working_bytes(entry, read)):
+            parts = await self.query_shards(owners, read, one_moment=plan.is_iterator)
+            return await run_weighed(self.compute, merging_us(parts), query_reply, entry, plan, read, parts)
 
     async def query_shards(
         self, shards: Sequence[ShardPlace], read: ShardRead, *, one_moment: bool = False
@@ -273,6 +297,16 @@ class Reader:
         """Query these shards and return their results in order; with `one_moment`, all at the same timestamp."""
         by_shard = await self._shards.answers(shards, [read], Found, one_moment=one_moment)
         return [found for (found,) in by_shard]
+
+
+def _working_bytes(entry: CollectionEntry, read: ShardRead) -> int:
+    """Estimate the memory that a read's results take; 0 if they are few, or a query does not limit their number."""
+    row_count = read.limit if read.vector is None else len(read.vector.queries) * read.vector.k
+    if row_count <= SMALL_ROWS:
+        return 0
+    fields = [field for field in entry.schema.fields if field.field_id in read.output_field_ids]
+    row_bytes = HIT_BYTES + sum(fixed_bytes(field) or VARIABLE_VALUE_BYTES for field in fields)
+    return (ANSWER_COPIES + len(entry.shards) - 1) * min(row_count * row_bytes, read.answer_bytes_max)
 
 
 def page_reply(entry: CollectionEntry, plan: SearchPlan, hits: Hits) -> SearchReply:

@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import distinct
-from elanus.base.runtime.interfaces import Clock
+from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import run_weighed
 from elanus.model.columns import Batch, Column
 from elanus.model.errors import BadParameterError
@@ -31,6 +31,7 @@ from elanus.nodes.proxy.shard_router import Routes
 from elanus.nodes.proxy.writes.ids import IdSource
 from elanus.nodes.proxy.writes.partial import PartialUpserter, Patch
 from elanus.nodes.proxy.writes.writer import (
+    check_filled_size,
     check_schema_timestamp,
     checking_us,
     newest,
@@ -46,11 +47,12 @@ from elanus.rows.validate_request import sent_columns
 class Upserter:
     """Full and partial upserts."""
 
-    def __init__(self, clock: Clock, routes: Routes, ids: IdSource, reader: Reader) -> None:
+    def __init__(self, runtime: Runtime, routes: Routes, ids: IdSource, reader: Reader) -> None:
         self._routes = routes
         self._ids = ids
         self._reader = reader
-        self._partial = PartialUpserter(clock, routes, reader)
+        self._memory = runtime.memory
+        self._partial = PartialUpserter(runtime.clock, routes, reader)
 
     async def upsert(self, request: InsertRequest) -> MutationReply:
         """Replace rows by primary key, inserting those that do not exist."""
@@ -59,6 +61,7 @@ class Upserter:
 
     async def _upsert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
+        check_filled_size(entry, request, self._memory)
         partition_id = partition_to_write(entry, request.partition)
         changes = checked_updates(entry, request)
         sent = await run_weighed(self._reader.compute, checking_us(request), _checked, entry, request)

@@ -10,6 +10,8 @@ from typing import Final
 
 import numpy as np
 
+from elanus.base.limits import FILLED_BYTES_MAX
+from elanus.base.process.memory_budget import MemoryBudget
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.offload import BYTE_US, HIT_US, run_weighed
 from elanus.expr.binding.bound_tree import is_exact
@@ -32,10 +34,12 @@ from elanus.nodes.proxy.reads.filters import is_always_true, listed_keys, weighe
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.shard_router import Routes
 from elanus.nodes.proxy.writes.ids import IdSource
-from elanus.rows.defaults import complete
+from elanus.rows.defaults import check_filled, complete
 from elanus.rows.routing import Shards, hashed_partitions, numbered_partitions, rows_by_shard, shards_of
 from elanus.rows.validate_request import sent_columns
 
+WRITE_COPIES: Final = 3
+"""Copies of written rows that exist at once: the request, the WAL record and the growing segment."""
 DELETE_KEYS_MAX: Final = 65_536
 """Maximum keys per delete record."""
 
@@ -58,6 +62,7 @@ class Writer:
 
     async def _insert(self, entry: CollectionEntry, request: InsertRequest) -> MutationReply:
         check_schema_timestamp(entry, request)
+        check_filled_size(entry, request, self._runtime.memory)
         partition_id = partition_to_write(entry, request.partition)
         columns = await run_weighed(self._runtime.compute, checking_us(request), _whole_columns, entry, request)
         primary = entry.primary
@@ -132,6 +137,18 @@ def _routed(entry: CollectionEntry, batch: Batch, partition_id: int) -> list[Sha
     """Build an insert's records, routing each row to the shard and partition of its keys."""
     shards = shards_of(batch.columns[entry.primary.field_id], len(entry.shards))
     return insert_records(entry, batch, row_partitions(entry, batch, partition_id), shards)
+
+
+def check_filled_size(entry: CollectionEntry, request: InsertRequest, memory: MemoryBudget) -> None:
+    """Raise BadParameterError if the rows would be too large once their nulls and defaults are filled in."""
+    whole = {field.name for field in request.fields if field.column.valid is None}
+    filled = [
+        field
+        for field in entry.schema.fields
+        if field.name not in whole and (field.nullable or field.default is not None)
+    ]
+    if filled:
+        check_filled(filled, request.row_count, min(FILLED_BYTES_MAX, memory.request_bytes_max // WRITE_COPIES))
 
 
 def check_schema_timestamp(entry: CollectionEntry, request: InsertRequest) -> None:

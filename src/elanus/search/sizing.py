@@ -1,0 +1,110 @@
+"""Bounds the memory of a read's results, which are sized before their fields are copied out of the segments.
+
+Three rules keep the working set within a small multiple of the answer:
+
+- An answer above the read's limit is refused before it is built (`check_answer`).
+- A search of many queries runs in chunks of queries (`query_chunks`).
+- The results of many segments are merged as they arrive, not all at the end (`Partials`).
+
+Reads of at most `SMALL_ROWS` rows skip the sizing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, TypeVar
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from elanus.base.limits import MIB, OUTPUT_BYTES_MAX
+from elanus.base.runtime.interfaces import Compute
+from elanus.base.runtime.offload import run_weighed
+from elanus.model.columns import Column, Rows
+from elanus.model.errors import RequestError
+from elanus.model.reads import Found, Hits, ShardRead
+from elanus.search.merging.reduce import joined, merging_us
+from elanus.segment.reader import SegmentReader
+
+P = TypeVar("P", Hits, Found)
+
+SMALL_ROWS: Final = 64
+CHUNK_BYTES: Final = 16 * MIB
+HIT_BYTES: Final = 24
+"""A hit's key, score and position, without its fields."""
+SORTING_BYTES: Final = 128
+"""Temporary memory for each hit while hits are merged."""
+
+
+def check_answer(read: ShardRead, size_bytes: float) -> None:
+    """Raise RequestError if an answer of this size exceeds the read's limit."""
+    if not read.answer_bytes_max or size_bytes <= read.answer_bytes_max:
+        return
+    if read.vector is None and read.answer_bytes_max == OUTPUT_BYTES_MAX:
+        raise RequestError(f"query results exceed the maxOutputSize Limit {OUTPUT_BYTES_MAX}")
+    raise RequestError(
+        f"the answer would have about {size_bytes / MIB:.0f} MiB, and the limit for this request is "
+        f"{read.answer_bytes_max // MIB} MiB: ask for fewer rows, queries or output fields at once"
+    )
+
+
+def taken_bytes(reader: SegmentReader, field_ids: Sequence[int], rows: Rows) -> float:
+    """Return the size of these rows' values: exact for strings and JSON, whose lengths may be skewed."""
+    total = 0.0
+    for field_id in field_ids:
+        column = reader.column(field_id)
+        values = column.values if type(column) is Column else None  # Subclasses would load or build their values.
+        if isinstance(values, pa.LargeStringArray | pa.LargeBinaryArray) and len(values):
+            offsets = np.frombuffer(values.buffers()[1], np.int64, len(values) + 1, values.offset * 8)
+            total += int((offsets[rows + 1] - offsets[rows]).sum())
+        else:
+            total += len(rows) * reader.value_bytes(field_id)
+    return total
+
+
+def query_chunks(queries: np.ndarray, query_bytes: float) -> list[np.ndarray]:
+    """Split the queries into chunks whose hits, of `query_bytes` for each query, take about `CHUNK_BYTES`."""
+    step = max(1, int(CHUNK_BYTES // max(1.0, query_bytes)))
+    return [queries[start : start + step] for start in range(0, len(queries), step)]
+
+
+def of_all_chunks(chunks: Sequence[Hits]) -> Hits:
+    """Return the hits of consecutive chunks of queries as the hits of one search."""
+    counts = np.concatenate([chunk.counts for chunk in chunks])
+    stacked = joined([msgspec.structs.replace(chunk, counts=counts[:0]) for chunk in chunks])
+    return msgspec.structs.replace(
+        stacked,
+        counts=counts,
+        searched_row_count=chunks[0].searched_row_count,
+        may_miss_nearer=any(chunk.may_miss_nearer for chunk in chunks),
+    )
+
+
+class Partials(Generic[P]):
+    """Collects the results of a read's segments, and merges them whenever they have grown large."""
+
+    def __init__(self, compute: Compute, read: ShardRead, merge: Callable[[Sequence[P]], P]) -> None:
+        self._compute = compute
+        self._read = read
+        self._merge: Callable[[Sequence[P]], P] = merge
+        self._parts: dict[int, P] = {}
+        self._room = CHUNK_BYTES
+
+    async def add(self, place: int, part: P, row_count: int) -> None:
+        """Add the result of the segment at `place`. Raises RequestError if the merged answer is too large."""
+        self._parts[place] = part
+        if row_count <= SMALL_ROWS:
+            return
+        self._room -= part.nbytes
+        if self._room < 0 and len(self._parts) > 1:
+            parts, self._parts = self.parts, {}
+            merged = await run_weighed(self._compute, merging_us(parts), self._merge, parts)
+            check_answer(self._read, sum(column.nbytes for column in merged.fields.values()))
+            self._parts[place] = merged
+            self._room = max(CHUNK_BYTES, merged.nbytes)
+
+    @property
+    def parts(self) -> list[P]:
+        """The results so far, in the order of their segments."""
+        return [self._parts[place] for place in sorted(self._parts)]

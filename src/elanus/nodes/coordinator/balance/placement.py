@@ -18,7 +18,7 @@ retries it with the new locations.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, UserDict
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -121,6 +121,20 @@ class LoadedSegment:
         return SEGMENT_WEIGHT + self.size_bytes
 
 
+class NodeSegments(UserDict[int, LoadedSegment]):
+    """The segments on one query node, by id, and their total `weight`."""
+
+    weight = 0
+
+    def __setitem__(self, segment_id: int, segment: LoadedSegment) -> None:
+        self.pop(segment_id, None)
+        self.data[segment_id] = segment
+        self.weight += segment.weight
+
+    def __delitem__(self, segment_id: int) -> None:
+        self.weight -= self.data.pop(segment_id).weight
+
+
 class Placement:
     """Reconciles the segments loaded on query nodes with the catalog and the manifests."""
 
@@ -142,13 +156,17 @@ class Placement:
         self.term = term
         self._manifests = context.manifests
         self.shards: dict[str, ShardState] = {}
-        self.held: dict[int, dict[int, LoadedSegment]] = {}
+        self.held: dict[int, NodeSegments] = {}
         self._replicas: dict[int, Replicas] = {}
         self._progress: dict[int, tuple[int, int]] = {}
         self._expected: set[int] = set()
         self._strangers: set[tuple[int, int]] = set()
         self._coming: dict[int, int] = {}
         """Weight of the in-flight loads on each node."""
+        self._releasing: dict[str, ShardState] = {}
+        """The shards that have surplus segments."""
+        self._unlimited: set[int] = set()
+        """Query nodes without a memory limit, whose status a load need not ask for."""
 
     async def start(self) -> None:
         """Ask the query nodes what they have loaded under earlier leaders."""
@@ -160,7 +178,7 @@ class Placement:
         except ElanusError as error:
             self._events.info("placement.node_silent", node=node_id, error=error.message)
             return
-        self.held[node_id] = {segment_id: LoadedSegment(size_bytes) for segment_id, size_bytes in status.sizes.items()}
+        self.held[node_id] = NodeSegments({one: LoadedSegment(size_bytes) for one, size_bytes in status.sizes.items()})
 
     async def release_strangers(self) -> None:
         """Release orphaned segments: loaded under an earlier leader, or dropped while their node was unreachable.
@@ -299,16 +317,17 @@ class Placement:
             nodes = [node_id for node_id in self._node_groups.nodes_of(name) if node_id in self._peers.query]
             wanted = 0
             for entry in entries:
-                there = sum(entry.segment_id in self.held.get(node_id, {}) for node_id in nodes)
+                there = sum(entry.segment_id in self._held_by(node_id) for node_id in nodes)
                 wanted += footprint(entry) * max(0, count - there)
-            if wanted:
+            if wanted and self._unlimited.isdisjoint(nodes):
                 await self._check_room(nodes, wanted)
 
     async def _check_room(self, nodes: Sequence[int], wanted: int) -> None:
         statuses = [
             await self._peers.while_there(self._tasks, node_id, self._node(node_id).status()) for node_id in nodes
         ]
-        if not statuses or any(not status.memory_bytes_max for status in statuses):
+        self._unlimited.update(one for one, status in zip(nodes, statuses, strict=True) if not status.memory_bytes_max)
+        if not statuses or not self._unlimited.isdisjoint(nodes):
             return
         limit = sum(status.memory_bytes_max for status in statuses)
         predicted = wanted + sum(status.memory_bytes for status in statuses)
@@ -349,9 +368,13 @@ class Placement:
                 state.targets.clear()
         await self._unload(collection)
 
+    def _held_by(self, node_id: int) -> NodeSegments:
+        return self.held[node_id] if node_id in self.held else NodeSegments()
+
     def _forget_gone(self) -> None:
         for node_id in [node_id for node_id in self.held if node_id not in self._peers.query]:
             del self.held[node_id]
+        self._unlimited.intersection_update(self._peers.query)
 
     async def _serve(self, collection: Collection, load: LoadRecord, state: ShardState, groups: Groups) -> bool:
         manifest = state.manifest
@@ -386,6 +409,8 @@ class Placement:
         before, state.locations = state.locations, places
         state.served_version = manifest.version
         state.surplus |= state.asked - asked
+        if state.surplus:
+            self._releasing[manifest.vchannel] = state
         state.asked = asked
         # One move may call for further moves.
         has_moved = any(places.get(segment_id, nodes) != nodes for segment_id, nodes in before.items())
@@ -401,13 +426,14 @@ class Placement:
         current = {entry.segment_id: list(state.locations.get(entry.segment_id, ())) for entry in (*wanted, *others)}
         loads = dict(self._coming)
         for node_id, segments in self.held.items():
-            loads[node_id] = loads.get(node_id, 0) + sum(one.weight for one in segments.values())
-            for segment_id in current.keys() & segments.keys():
-                current[segment_id].append(node_id)
-        leaving = {pair for one in self.shards.values() for pair in one.surplus}
+            loads[node_id] = loads.get(node_id, 0) + segments.weight
+            for segment_id, nodes in current.items():
+                if segment_id in segments:
+                    nodes.append(node_id)
+        leaving = {pair for one in self._releasing.values() for pair in one.surplus}
         leaving |= {(one, node_id) for one, nodes in state.locations.items() if one not in current for node_id in nodes}
         for segment_id, node_id in leaving:
-            held = self.held.get(node_id, {}).get(segment_id)
+            held = self._held_by(node_id).get(segment_id)
             loads[node_id] = loads.get(node_id, 0) - (0 if held is None else held.weight)
         return plan_places(
             {entry.segment_id: entry.size_bytes for entry in wanted},
@@ -425,7 +451,7 @@ class Placement:
         by_node: dict[int, list[SegmentEntry]] = {}
         for entry in wanted:
             for node_id in places[entry.segment_id]:
-                if self.held.get(node_id, {}).get(entry.segment_id) != _held(entry, manifest):
+                if self._held_by(node_id).get(entry.segment_id) != _held(entry, manifest):
                     by_node.setdefault(node_id, []).append(entry)
         total = max(1, sum(len(nodes) for nodes in places.values()))
         missing = sum(len(entries) for entries in by_node.values())
@@ -446,7 +472,7 @@ class Placement:
                     coordinator_term=self.term,
                 )
                 await self._peers.while_there(self._tasks, node_id, self._node(node_id).load(order))
-                held = self.held.setdefault(node_id, {})
+                held = self.held.setdefault(node_id, NodeSegments())
                 held.update({entry.segment_id: _held(entry, manifest) for entry in batch})
                 done, all_ = self._progress.get(collection.collection_id, (0, total))
                 self._progress[collection.collection_id] = (done + len(batch), all_)
@@ -461,7 +487,7 @@ class Placement:
             node_id: sum(
                 LoadedSegment(entry.size_bytes).weight
                 for entry in entries
-                if entry.segment_id not in self.held.get(node_id, {})
+                if entry.segment_id not in self._held_by(node_id)
             )
             for node_id, entries in by_node.items()
         }
@@ -504,6 +530,7 @@ class Placement:
             if node_id not in state.locations.get(segment_id, ()):
                 await self._release_at(node_id, (segment_id,))
             state.surplus.discard((segment_id, node_id))
+        self._releasing.pop(vchannel, None)
         return True
 
     async def _release_at(self, node_id: int, segment_ids: tuple[int, ...]) -> None:
@@ -511,7 +538,7 @@ class Placement:
         if node is not None:
             await self._peers.while_there(self._tasks, node_id, node.release(segment_ids, self.term))
         for segment_id in segment_ids:
-            self.held.get(node_id, {}).pop(segment_id, None)
+            self._held_by(node_id).pop(segment_id, None)
 
     async def _unload(self, collection: Collection) -> None:
         self._progress.pop(collection.collection_id, None)
@@ -529,13 +556,14 @@ class Placement:
             asked = state.asked | state.surplus
             segments = {segment_id for segment_id, _ in asked}
             for node_id in sorted({*self.held, *(one for _, one in asked)}):
-                held = segments & self.held.get(node_id, {}).keys()
+                held = {one for one in segments if one in self._held_by(node_id)}
                 here = tuple(sorted(held | {segment_id for segment_id, one in asked if one == node_id}))
                 if here:
                     await self._release_at(node_id, here)
             state.locations = {}
             state.asked.clear()
             state.surplus.clear()
+            self._releasing.pop(vchannel, None)
             if collection.state is not CollectionState.CREATED:
                 del self.shards[vchannel]
 

@@ -33,7 +33,6 @@ from elanus.access.policy import FIRST_POLICY, Grant, Policy, Role, User
 from elanus.access.privileges import GROUPS, PRIVILEGES
 from elanus.access.restore import RestorePolicy, takes_away
 from elanus.base.errors import Action, ElanusError
-from elanus.base.limits import ROLE_COUNT_MAX, USER_COUNT_MAX
 
 NAMES = ("ada", "bo", "root")
 ROLES = ("reader", "writer", "admin", "public")
@@ -175,15 +174,6 @@ def test_refusals(change: Any, text: str) -> None:
     with pytest.raises(ElanusError) as raised:
         change.applied(READER)
     assert raised.value.message.startswith(text)
-
-
-def test_there_are_only_so_many_users_and_roles() -> None:
-    full = after(FIRST_POLICY, *(user(f"u{number}") for number in range(USER_COUNT_MAX - 1)))
-    with pytest.raises(ElanusError, match="number of users has reached the limit"):
-        user("one-more").applied(full)
-    full = after(FIRST_POLICY, *(role(f"r{number}") for number in range(ROLE_COUNT_MAX - 2)))
-    with pytest.raises(ElanusError, match="number of roles has reached the limit"):
-        role("one_more").applied(full)
 
 
 def test_a_password_changes_for_whoever_knew_the_old_one() -> None:

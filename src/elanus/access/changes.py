@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
 from elanus.access.errors import BuiltInError, RoleNotFoundError, UserNotFoundError, WrongPasswordError
 from elanus.access.policy import ADMIN, PUBLIC, ROOT, Policy, Role, User
-from elanus.base.limits import ROLE_COUNT_MAX, USER_COUNT_MAX
 from elanus.model.errors import RequestError
 
 DEFAULT_ROLES: Final = (ADMIN, PUBLIC)
@@ -20,11 +20,7 @@ class CreateUser(msgspec.Struct, frozen=True, kw_only=True):
     user: User
 
     def applied(self, policy: Policy) -> Policy:
-        if any(one.name == self.user.name for one in policy.users):
-            raise RequestError(f"user already exists: {self.user.name}")
-        if len(policy.users) >= USER_COUNT_MAX:
-            raise RequestError("unable to add user because the number of users has reached the limit")
-        return msgspec.structs.replace(policy, users=(*policy.users, self.user))
+        return with_users(policy, (self.user,))
 
 
 class ChangePassword(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,11 +81,7 @@ class CreateRole(msgspec.Struct, frozen=True, kw_only=True):
     role: Role
 
     def applied(self, policy: Policy) -> Policy:
-        if has_role(policy, self.role.name):
-            raise RequestError(f'role [name:"{self.role.name}"] already exists')
-        if len(policy.roles) >= ROLE_COUNT_MAX:
-            raise RequestError("unable to create role because the number of roles has reached the limit")
-        return msgspec.structs.replace(policy, roles=(*policy.roles, self.role))
+        return with_roles(policy, (self.role,))
 
 
 class DescribeRole(msgspec.Struct, frozen=True, kw_only=True):
@@ -156,6 +148,29 @@ class TakeRole(msgspec.Struct, frozen=True, kw_only=True):
             raise RoleNotFoundError
         user = user_of(policy, self.user)
         return policy if user is None else with_user(policy, _without_role(user, self.role))
+
+
+def with_users(policy: Policy, added: Sequence[User]) -> Policy:
+    """Return the policy with these users added. Raises RequestError if a name is taken."""
+    if (name := _taken_name(policy.users, added)) is not None:
+        raise RequestError(f"user already exists: {name}")
+    return msgspec.structs.replace(policy, users=(*policy.users, *added))
+
+
+def with_roles(policy: Policy, added: Sequence[Role]) -> Policy:
+    """Return the policy with these roles added. Raises RequestError if a name is taken."""
+    if (name := _taken_name(policy.roles, added)) is not None:
+        raise RequestError(f'role [name:"{name}"] already exists')
+    return msgspec.structs.replace(policy, roles=(*policy.roles, *added))
+
+
+def _taken_name(known: Sequence[User | Role], added: Sequence[User | Role]) -> str | None:
+    names = {one.name for one in known}
+    for one in added:
+        if one.name in names:
+            return one.name
+        names.add(one.name)
+    return None
 
 
 def _without_role(user: User, role: str) -> User:

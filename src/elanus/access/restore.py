@@ -15,6 +15,8 @@ from elanus.access.changes import (
     DropUser,
     GiveRole,
     TakeRole,
+    with_roles,
+    with_users,
 )
 from elanus.access.errors import RoleNotFoundError
 from elanus.access.grants import (
@@ -38,12 +40,9 @@ class RestorePolicy(msgspec.Struct, frozen=True, kw_only=True):
     backup: Policy
 
     def applied(self, policy: Policy) -> Policy:
-        for role in self.backup.roles:
-            if role.name not in DEFAULT_ROLES:
-                policy = CreateRole(role=role).applied(policy)
-        for user in self.backup.users:
-            if user.name != ROOT:
-                policy = CreateUser(user=user).applied(policy)
+        new_roles = tuple(role for role in self.backup.roles if role.name not in DEFAULT_ROLES)
+        new_users = tuple(user for user in self.backup.users if user.name != ROOT)
+        policy = with_users(with_roles(policy, new_roles), new_users)
         for group in self.backup.groups:
             policy = CreateGroup(name=group.name).applied(policy)
             policy = ChangeGroup(name=group.name, privileges=group.privileges).applied(policy)

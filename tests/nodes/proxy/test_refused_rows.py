@@ -488,13 +488,6 @@ def test_bad_creations(how: dict[str, Any], text: str, code: int) -> None:
     expect(lambda bench: bench.proxy.create_collection(request), text, code)
 
 
-def test_too_many_partitions() -> None:
-    made = schema(ID, VECTOR, field("k", is_partition_key=True), name="d")
-    request = CreateCollectionRequest(schema=made, partition_count=1025)
-    text = "partition number (1025) exceeds max configuration (1024)"
-    expect(lambda bench: bench.proxy.create_collection(request), text, 1100)
-
-
 def test_fields_are_numbered_from_100_and_the_dynamic_field_comes_last() -> None:
     async def main() -> None:
         bench = Bench()

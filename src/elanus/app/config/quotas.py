@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
 from elanus.app.config.sections import Section
+from elanus.quotas.counts import CountLimits
 from elanus.quotas.rates import Quota, QuotaLimits, rates_of_text
 
 Rate: TypeAlias = str
+_DEFAULT_COUNTS: Final = CountLimits()
 
 
 class QuotaSettings(Section, frozen=True, kw_only=True):
@@ -70,12 +72,31 @@ class QuotaSettings(Section, frozen=True, kw_only=True):
         float,
         Meta(gt=0.0, le=1.0, description="Writes are rejected above this share of the memory limit. 1 disables this."),
     ] = 0.95
+    user_count_max: Annotated[int, Meta(ge=1, description="Maximum number of users, including root.")] = (
+        _DEFAULT_COUNTS.user_count_max
+    )
+    role_count_max: Annotated[int, Meta(ge=2, description="Maximum number of roles, including admin and public.")] = (
+        _DEFAULT_COUNTS.role_count_max
+    )
+    database_count_max: Annotated[
+        int, Meta(ge=1, description="Maximum number of databases, including the default one.")
+    ] = _DEFAULT_COUNTS.database_count_max
+    collection_count_max: Annotated[int, Meta(ge=1, description="Maximum number of collections in one database.")] = (
+        _DEFAULT_COUNTS.collection_count_max
+    )
+    partition_count_max: Annotated[int, Meta(ge=1, description="Maximum number of partitions in one collection.")] = (
+        _DEFAULT_COUNTS.partition_count_max
+    )
     deny_writing: Annotated[bool, Meta(description="Reject every insert, upsert, delete and import.")] = False
     deny_reading: Annotated[bool, Meta(description="Reject every search and query.")] = False
 
     deny_definitions: Annotated[
         bool, Meta(description="Reject every flush, compaction and DDL call, except DDL on databases.")
     ] = False
+
+    def counts(self) -> CountLimits:
+        """Return the limits on the number of users, roles, databases, collections and partitions."""
+        return CountLimits(**{name: getattr(self, name) for name in CountLimits.__struct_fields__})
 
     def limits(self) -> QuotaLimits:
         """Parse the settings into limits. Raises ValueError for an invalid rate."""

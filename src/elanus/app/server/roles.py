@@ -188,7 +188,8 @@ class Roles:
             deleted_ratio_min=compaction.deleted_ratio_min,
         )
         scrub = ScrubLimits(settings.storage.scrub_interval_s, settings.storage.scrub_bytes_per_s)
-        limits = LeaderLimits(background, settings.log.pchannel_count, adopts, settings.quotas.limits().storage, scrub)
+        storage, counts = settings.quotas.limits().storage, settings.quotas.counts()
+        limits = LeaderLimits(background, settings.log.pchannel_count, adopts, storage, scrub, counts)
         return CoordinatorRole(lambda lead: self.leader(lead, peers, limits))
 
     def leader(self, lead: Lead, peers: Peers, limits: LeaderLimits) -> Leader:

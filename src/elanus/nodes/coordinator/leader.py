@@ -53,6 +53,7 @@ from elanus.nodes.coordinator.metadata.ddl import ShardDdl
 from elanus.nodes.coordinator.metadata.ddl_log import DefinitionLog
 from elanus.nodes.crash_journal import JobCrashedError
 from elanus.nodes.protocols.spill import collect_expired
+from elanus.quotas.counts import CountLimits
 from elanus.quotas.storage import StorageQuotas
 
 SETTLE_S: Final = 0.1
@@ -80,6 +81,7 @@ class LeaderLimits:
     adopts: bool = False
     storage: StorageQuotas = field(default_factory=dict)
     scrub: ScrubLimits = field(default_factory=ScrubLimits)
+    counts: CountLimits = field(default_factory=CountLimits)
 
 
 @dataclass(slots=True)
@@ -98,6 +100,7 @@ class Leader:
         context = lead.context
         self.context = context
         self.peers = peers
+        self.counts = limits.counts
         self.term = lead.term
         self.guard = elected(self.term)
         self._adopts = limits.adopts or lead.is_renewed

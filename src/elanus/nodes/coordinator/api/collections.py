@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.limits import COLLECTION_COUNT_MAX
 from elanus.functions.changes import with_changed_function
 from elanus.functions.schema_changes import changed_schema, index_of, with_fields
 from elanus.meta.catalog import replace
@@ -111,9 +110,10 @@ class CollectionDdl(Service):
                 check_same(existing.record, request)
                 await self.leader.confirm()
                 return
-            limit = min(COLLECTION_COUNT_MAX, int(database.properties.get(MAX_COLLECTIONS, COLLECTION_COUNT_MAX)))
-            if leader.catalog.collection_count(database.database_id) >= limit:
-                raise CollectionLimitError(limit)
+            count = leader.catalog.collection_count(database.database_id) + 1
+            if count > (limit := int(database.properties.get(MAX_COLLECTIONS, count))):
+                raise CollectionLimitError(limit, prefix=f"raise the database property {MAX_COLLECTIONS} to allow more")
+            leader.counts.check_collections(count)
             collection = await self._new_collection(request, database.database_id)
             check_size(collection)
             intent_id = (await leader.ids.allocate(1)).first
@@ -125,6 +125,7 @@ class CollectionDdl(Service):
         names = [DEFAULT_PARTITION]
         if request.schema.partition_key is not None:
             count = request.partition_count or PARTITION_KEY_PARTITIONS
+            leader.counts.check_partitions(count, reported=count)
             names = [f"{DEFAULT_PARTITION}_{number}" for number in range(count)]
         ids = await leader.ids.allocate(1 + len(names))
         created = await leader.oracle.next()

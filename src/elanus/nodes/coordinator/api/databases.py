@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from elanus.base.limits import DATABASE_COUNT_MAX
 from elanus.meta.catalog import create, remove, replace
 from elanus.meta.records import Database
 from elanus.meta.store import validate
 from elanus.model.errors import (
-    DatabaseLimitError,
     DatabaseNotFoundError,
     RequestError,
 )
@@ -39,8 +37,7 @@ class DatabaseDdl(Service):
             leader = self.leader
             if request.database in leader.catalog.databases:
                 raise RequestError(f"database already exist: {request.database}")
-            if len(leader.catalog.databases) >= DATABASE_COUNT_MAX:
-                raise DatabaseLimitError(DATABASE_COUNT_MAX)
+            leader.counts.check_databases(len(leader.catalog.databases) + 1)
             database = Database(
                 database_id=(await leader.ids.allocate(1)).first,
                 name=request.database,

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from elanus.base.limits import PARTITION_COUNT_MAX
 from elanus.model.errors import (
-    BadParameterError,
     RequestError,
 )
 from elanus.model.requests import (
@@ -33,10 +31,7 @@ class PartitionDdl(Service):
             if any(partition.name == request.partition for partition in record.partitions):
                 await self.leader.confirm()
                 return
-            if len(record.partitions) >= PARTITION_COUNT_MAX:
-                raise BadParameterError(
-                    f"partition number ({len(record.partitions)}) exceeds max configuration ({PARTITION_COUNT_MAX})"
-                )
+            leader.counts.check_partitions(len(record.partitions) + 1, reported=len(record.partitions))
             ids = await leader.ids.allocate(2)
             partition = PartitionInfo(ids.first, request.partition, await leader.oracle.next())
             check_size(msgspec.structs.replace(record, partitions=(*record.partitions, partition)))

@@ -54,7 +54,9 @@ class AccessControl(Service):
         leader, holders = self.leader, self.holders
         async with self.ddl.exclusive():
             old = await fetch_policy(leader.context.meta)
-            changed = await leader.definitions.logged(old.changed(request.applied(old.policy)))
+            wanted = request.applied(old.policy)
+            leader.counts.check_policy(old.policy, wanted)
+            changed = await leader.definitions.logged(old.changed(wanted))
             await run(leader.context.meta, changed, (leader.guard,))
             new = (await fetch_policy(leader.context.meta)).policy
         await holders.tell(new)

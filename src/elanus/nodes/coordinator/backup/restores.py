@@ -5,6 +5,7 @@ A DDL intent then commits the restore (`metadata.ddl`).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -12,14 +13,14 @@ import msgspec
 
 from elanus.access.restore import RestorePolicy
 from elanus.base.errors import CorruptedError
-from elanus.base.limits import COLLECTION_COUNT_MAX, DATABASE_COUNT_MAX, SHARD_COUNT_MAX
+from elanus.base.limits import SHARD_COUNT_MAX
 from elanus.base.runtime.futures import gather_all
 from elanus.meta.access import fetch_policy, unpacked
 from elanus.meta.backup_manifest import CollectionMoment, Moment
 from elanus.meta.records import CollectionState, Database, LoadRecord, RestoreRecord
 from elanus.meta.store import Transaction
 from elanus.model.channel import vchannel_name
-from elanus.model.errors import BadParameterError, CollectionLimitError, DatabaseLimitError, RequestError
+from elanus.model.errors import BadParameterError, RequestError
 from elanus.model.segment import FileRef
 from elanus.model.snapshots import SnapshotRestore
 from elanus.model.timestamp import physical_ms
@@ -104,8 +105,10 @@ async def completed(leader: Leader, record: RestoreRecord, moment: Moment) -> Mo
     """Adapt a backup manifest to this store: list the databases to create, and assign each collection's database."""
     names = [(one.database, one.collection.name) for one in moment.collections]
     check_names(leader, [*names, *((one.database, alias) for one in moment.collections for alias in one.aliases)])
-    if len(leader.catalog.collections) + len(names) > COLLECTION_COUNT_MAX:
-        raise CollectionLimitError(COLLECTION_COUNT_MAX)
+    for name, count in Counter(database for database, _ in names).items():
+        home = leader.catalog.databases.get(name)
+        there = 0 if home is None else leader.catalog.collection_count(home.record.database_id)
+        leader.counts.check_collections(there + count)
     if physical_ms(moment.timestamp) > leader.context.runtime.clock.now_ms() + AHEAD_MS_MAX:
         raise BadParameterError("the backup's timestamp is in the future; check this machine's clock")
     created = await leader.oracle.go_on_above(moment.timestamp)
@@ -122,8 +125,8 @@ async def completed(leader: Leader, record: RestoreRecord, moment: Moment) -> Mo
 async def _missing_databases(leader: Leader, moment: Moment, created: int) -> tuple[Database, ...]:
     known, properties = leader.catalog.databases, {one.name: one.properties for one in moment.databases}
     names = sorted({one.database for one in moment.collections} - set(known))
-    if len(known) + len(names) > DATABASE_COUNT_MAX:
-        raise DatabaseLimitError(DATABASE_COUNT_MAX)
+    if names:
+        leader.counts.check_databases(len(known) + len(names))
     ids = await leader.ids.allocate(len(names))
     return tuple(
         Database(database_id=number, name=name, created_timestamp=created, properties=properties.get(name, {}))
@@ -172,4 +175,6 @@ async def with_access(leader: Leader, moment: Moment) -> Transaction:
     except CorruptedError as error:
         raise BadParameterError(f"the users and roles of this restore: {error.message}") from error
     known = await fetch_policy(leader.context.meta)
-    return known.changed(RestorePolicy(backup=backup).applied(known.policy))
+    restored = RestorePolicy(backup=backup).applied(known.policy)
+    leader.counts.check_policy(known.policy, restored)
+    return known.changed(restored)

@@ -46,6 +46,7 @@ class DiskQuotas:
         """(database id, bytes by partition) for each collection."""
         self._databases: Counter[int] = Counter()
         """Bytes by database."""
+        self._total_bytes = 0
 
     def start(self) -> None:
         """Start measuring after each change."""
@@ -70,7 +71,7 @@ class DiskQuotas:
 
     def _above(self, database_id: int) -> dict[QuotaLevel, int]:
         """Return the bytes stored in the database and in the whole cluster."""
-        return {QuotaLevel.CLUSTER: self._databases.total(), QuotaLevel.DATABASE: self._databases[database_id]}
+        return {QuotaLevel.CLUSTER: self._total_bytes, QuotaLevel.DATABASE: self._databases[database_id]}
 
     def sizes(self) -> tuple[StoredSize, ...]:
         """Return the stored size of each collection."""
@@ -85,7 +86,7 @@ class DiskQuotas:
 
     def full_databases(self) -> set[int]:
         """Return the databases that reject all inserts because they, or the cluster, are over quota."""
-        records = [one.record for one in self._catalog.databases.values()]
+        records = [one.record for one in self._catalog.databases.values() if self._quotas or one.record.properties]
         return {
             one.database_id
             for one in records
@@ -113,7 +114,7 @@ class DiskQuotas:
 
     def _measure(self, collection_id: int) -> None:
         home, old = self._stored.pop(collection_id, (0, Counter()))
-        self._databases[home] -= old.total()
+        self._add(home, -old.total())
         known = self._catalog.collections.get(collection_id)
         if known is None or known.record.state is not CollectionState.CREATED:
             return
@@ -125,4 +126,10 @@ class DiskQuotas:
                 if entry.partition_id in there:
                     found[entry.partition_id] += entry.size_bytes
         self._stored[collection_id] = record.database_id, found
-        self._databases[record.database_id] += found.total()
+        self._add(record.database_id, found.total())
+
+    def _add(self, database_id: int, size_bytes: int) -> None:
+        self._total_bytes += size_bytes
+        self._databases[database_id] += size_bytes
+        if not self._databases[database_id]:
+            del self._databases[database_id]

@@ -6,9 +6,9 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.limits import PARTITION_COUNT_MAX, SHARD_COUNT_MAX
+from elanus.base.limits import SHARD_COUNT_MAX
 from elanus.functions.schema import with_outputs_marked
-from elanus.model.errors import BadParameterError, RequestError
+from elanus.model.errors import RequestError
 from elanus.model.requests import CreateCollectionRequest
 from elanus.model.schema import CONSISTENCY_PROPERTY, CollectionSchema
 from elanus.model.types import ConsistencyLevel
@@ -51,6 +51,4 @@ def _partition_count(schema: CollectionSchema, asked: int) -> int:
         return 1
     if asked < 0:
         raise RequestError("The specified num_partitions should be greater than or equal to 1")
-    if asked > PARTITION_COUNT_MAX:
-        raise BadParameterError(f"partition number ({asked}) exceeds max configuration ({PARTITION_COUNT_MAX})")
     return asked or PARTITION_KEY_PARTITION_COUNT

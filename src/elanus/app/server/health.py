@@ -40,7 +40,7 @@ async def not_degraded() -> Sequence[str]:
 
 @dataclass(frozen=True)
 class Probes:
-    """What the port asks of the server."""
+    """The server's callbacks for the metrics port."""
 
     fault: Callable[[], str]
     """Why the server is not ready; empty if it is."""

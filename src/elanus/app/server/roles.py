@@ -50,8 +50,8 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class ProcessContext:
-    """What one process stands on. `free_bytes`: room left on the disk of the log, where it has one. `threads`: how many
-    serve, and how many build. `while_leading`: runs in whichever process has the active coordinator."""
+    """The runtime, stores and settings of one process. `free_bytes` returns the free space on the WAL's disk, if any.
+    `while_leading` runs in the process that hosts the active coordinator."""
 
     runtime: Runtime
     meta: MetaStore

@@ -165,7 +165,7 @@ class ReadWorkers:
             try:
                 await self._runtime.tasks.timeout(WAIT_S_MAX, self._until_served(name, vchannel))
             except TimeoutError:
-                self._give_up(name, f"it takes too long to serve {vchannel} anew")
+                self._give_up(name, f"it took too long to load the new view of {vchannel}")
 
     def _mark(self, vchannel: str) -> None:
         for mirror in self._mirrors.values():

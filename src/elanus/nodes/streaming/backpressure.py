@@ -56,7 +56,7 @@ class Backpressure:
     def _disk_shortage(self, *, is_delete: bool = False) -> DiskFullError | None:
         needed = self._limits.free_bytes_min
         if self._storage.free_bytes() < (min(needed, DELETE_FREE_BYTES_MIN) if is_delete else needed):
-            return DiskFullError("disk limit exceeded: too little room is left for writes")
+            return DiskFullError("disk limit exceeded: too little free space is left for writes")
         return None
 
     def pause_s(self, size_bytes: int) -> float:

@@ -63,7 +63,7 @@ from elanus.nodes.protocols.contracts import CollectionView
 DESCRIPTION_PROPERTY: Final = "collection.description"
 PARTITION_KEY_PARTITIONS: Final = 16
 MAX_COLLECTIONS: Final = "database.max.collections"
-"""Property of a database."""
+"""The database property that limits its number of collections."""
 
 
 class CollectionDdl(Service):
@@ -214,7 +214,7 @@ class CollectionDdl(Service):
             await self._alter_properties(record, request)
 
     async def _alter_properties(self, record: Collection, request: AlterPropertiesRequest) -> None:
-        """The description and the consistency level are asked for as properties, and are none."""
+        """Alter properties. The description and the consistency level arrive as properties but are stored apart."""
         changes: dict[str, object] = {}
         properties = altered(record.properties, request.properties, request.delete_keys)
         if DESCRIPTION_PROPERTY in properties:
@@ -253,13 +253,13 @@ class CollectionDdl(Service):
             index = None
             if isinstance(change, AddFunctionField | AddIndexedField):
                 index = index_of(schema, change, (await self.leader.ids.allocate(1)).first)
-                is_same_index(record, index)  # refuses a name that another one has
+                is_same_index(record, index)  # raises if another index has this name
             await self._alter_schema(record, schema, index)
 
     async def _alter_schema(
         self, record: Collection, schema: CollectionSchema, index: IndexDefinition | None = None
     ) -> None:
-        """A schema with other fields: every shard must know it before rows of it are written."""
+        """Change the schema's fields. Every shard must apply the change before rows use the new schema."""
         leader = self.leader
         newer = msgspec.structs.replace(schema, version=record.schema.version + 1)
         intent_id = (await leader.ids.allocate(1)).first
@@ -291,7 +291,7 @@ class CollectionDdl(Service):
 
 
 def check_same(existing: Collection, request: CreateCollectionRequest) -> None:
-    """Refuse to create a collection whose name another one has."""
+    """Raise RequestError unless the existing collection of this name matches the request."""
     same = (
         existing.schema == request.schema
         and len(existing.vchannels) == request.shard_count

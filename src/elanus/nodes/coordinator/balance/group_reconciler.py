@@ -82,19 +82,19 @@ class GroupKeeper:
 
 
 def accepts(config: ResourceGroupConfig, labels: Labels) -> bool:
-    """Whether a node with these labels may belong to the group."""
+    """Return whether a node with these labels may belong to the group."""
     return config.node_labels.items() <= labels.items()
 
 
 def group_nodes(
     configs: Mapping[str, ResourceGroupConfig], nodes: Mapping[int, Labels], before: Mapping[int, str]
 ) -> dict[int, str]:
-    """The group of each node. `configs` has the default group; `nodes`: labels by id; `before`: as it was until now."""
+    """Return each node's group, given its labels and the assignment `before`. `configs` includes the default group."""
     return _Grouping(configs, nodes, before).decide()
 
 
 class _Grouping:
-    """`home`: where a node is and may stay. `needed`: nodes that their groups cannot do without."""
+    """One assignment. `_home` holds the groups that nodes may stay in, `_needed` the nodes that meet a minimum."""
 
     def __init__(
         self, configs: Mapping[str, ResourceGroupConfig], nodes: Mapping[int, Labels], before: Mapping[int, str]
@@ -109,7 +109,7 @@ class _Grouping:
         self._needed: dict[int, str] = {}
 
     def decide(self) -> dict[int, str]:
-        """See `group_nodes`."""
+        """Return each node's group."""
         have = Counter[str]()
         for node, name in self._home.items():
             if have[name] < self._configs[name].node_count_min:
@@ -119,7 +119,7 @@ class _Grouping:
         return self._place_others(have)
 
     def _meet_needs(self, have: Counter[str]) -> None:
-        """Give to the group that lacks most, until nobody who lacks some can be helped."""
+        """Assign nodes to the group with the largest shortfall, until no shortfall can be reduced."""
         missing = Counter({name: config.node_count_min - have[name] for name, config in self._configs.items()})
         missing = +missing
         while missing and len(self._needed) < len(self._nodes):
@@ -133,9 +133,8 @@ class _Grouping:
                 missing = +missing
 
     def _give_one_to(self, name: str) -> set[str]:
-        """Let a group need one node more, and each of the others as many as before: the shortest row of groups of which
-        each gives a node to the one before it, and the last takes one that nobody needs. If there is none, the groups
-        that this was found true of."""
+        """Give a group one more node along the shortest augmenting path: each group passes a node to the one before it,
+        and the last takes a spare node. Return the groups searched if there is no path, or else an empty set."""
         reached, row = {name}, [name]
         takes: dict[str, tuple[str, int]] = {}
         for last in row:
@@ -158,8 +157,8 @@ class _Grouping:
             self._needed[node] = last
 
     def _best_for(self, name: str, spare: list[int]) -> int:
-        """Of nodes that nobody needs: one without a group; else of a group that has too many; else of one that the
-        rules name; else of the one that has most to spare."""
+        """Pick a spare node. Prefer one without another group, then one from a group above its limit, then one from a
+        group in the transfer rules, then one from the group with the most spare nodes."""
         to_spare = Counter(self._home[one] for one in self._home if one not in self._needed)
         held = to_spare + Counter(self._needed.values())
 
@@ -174,7 +173,7 @@ class _Grouping:
         return min(spare, key=rank)
 
     def _is_named(self, source: str, target: str) -> bool:
-        """Whether the rules of either group say that nodes of `source` go to `target` first."""
+        """Return whether either group's transfer rules prefer moving nodes from `source` to `target`."""
         return source in self._configs[target].transfer_from or target in self._configs[source].transfer_to
 
     def _place_others(self, have: Counter[str]) -> dict[int, str]:
@@ -193,7 +192,7 @@ class _Grouping:
         return placed
 
     def _new_home(self, node: int, room: Mapping[str, int]) -> str:
-        """The group that the rules name, or the one with most room."""
+        """Pick a group for a node: one in the transfer rules, or else the one with the most free capacity."""
         home = self._home.get(node)
         open_to_it = [name for name in room if room[name] > 0 and accepts(self._configs[name], self._nodes[node])]
         if not open_to_it:

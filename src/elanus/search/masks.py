@@ -53,8 +53,17 @@ class MaskCache:
         self._masks[key] = mask
         self._bytes += mask.keep.nbytes
         while self._bytes > CACHE_BYTES_MAX or len(self._masks) > CACHE_ENTRIES_MAX:
-            _, dropped = self._masks.popitem(last=False)
-            self._bytes -= dropped.keep.nbytes
+            self._evict_oldest()
+
+    def evict(self, wanted_bytes: int) -> int:
+        """Free at least `wanted_bytes`, or everything, and return how much that was."""
+        before = self._bytes
+        while self._masks and before - self._bytes < wanted_bytes:
+            self._evict_oldest()
+        return before - self._bytes
+
+    def _evict_oldest(self) -> None:
+        self._bytes -= self._masks.popitem(last=False)[1].keep.nbytes
 
     @property
     def entry_count(self) -> int:

@@ -105,7 +105,8 @@ class Calls:
             code = error.code
             if error.action is Action.CORRUPTED:
                 self._report(error)
-            return self._refused(call, request, error)
+            # The traceback's frames hold the request and, through a future, the error: free them now, not at a GC.
+            return self._refused(call, request, error.with_traceback(None))
         except DecodeError:
             code = INTERNAL_CODE
             return None

@@ -27,6 +27,7 @@ RECLAIM_SHARE: Final = 0.7
 BACKGROUND_SHARE: Final = 0.8
 REQUEST_SHARE: Final = 0.9
 ONE_REQUEST_SHARE: Final = 0.5
+BUFFER_SHARE: Final = 1 / 32
 SMALL_REQUEST_BYTES: Final = MIB
 """A request up to this size never waits, so that small reads continue on a full server."""
 QUEUE_TIMEOUT_S: Final = 10.0
@@ -124,6 +125,10 @@ class MemoryBudget:
     def used_share(self) -> float:
         """Return the memory in use as a share of the limit; 0 without a limit."""
         return self.used_bytes() / self.limit_bytes if self.limit_bytes else 0.0
+
+    def buffer_bytes(self, wanted_bytes: int) -> int:
+        """Return the size for an optional buffer that is not accounted: `wanted_bytes`, or less on a small budget."""
+        return min(wanted_bytes, int(BUFFER_SHARE * self.limit_bytes) or wanted_bytes)
 
     # --- pressure ---------------------------------------------------------------------------------------------------
     def relieve(self, wanted_bytes: int = 0) -> None:

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copied
 from elanus.base.errors import CorruptedError, UnavailableError, UnforeseenError, if_possible
+from elanus.base.process.memory_budget import Consumer
 from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import HIT_US, LoopTime, run_weighed
@@ -47,6 +48,7 @@ from elanus.nodes.crash_journal import CrashJournal
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
 from elanus.nodes.protocols.prepared_search import RecentDeletes, Refusal, SegmentRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked_each
+from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import Execution, merged_on_node
@@ -109,6 +111,10 @@ class QueryNode:
         self._file_cache = FileCache(runtime, objects)
         self._decoded = DecodedMemory(process_bytes_max // DECODED_SHARE)
         self._process_bytes_max = process_bytes_max
+        self._interims = InterimMemory(process_bytes_max)
+        runtime.memory.track(Consumer.CACHES, lambda: self._decoded.total_bytes, self._decoded.evict)
+        runtime.memory.track(Consumer.CACHES, lambda: execution.masks.nbytes, execution.masks.evict)
+        runtime.memory.track(Consumer.INDEXES, lambda: self._file_cache.copied_bytes + self._interims.total_bytes)
         self._lanes = Lanes(READS_AT_ONCE)
         self._repeated: WeakSet[SegmentsAgain] = WeakSet()
         """Prepared searches, which must release segments and indexes when this node does."""
@@ -149,6 +155,7 @@ class QueryNode:
             finally:
                 if segment_id not in self._segments:
                     self._files.pop(segment_id, None)
+                    self._interims.forget(segment_id)
                     files.drop(files.all)
 
     def _journaled(self, entry: SegmentEntry, load: SegmentLoad) -> AbstractAsyncContextManager[None]:
@@ -230,8 +237,7 @@ class QueryNode:
 
     def _has_memory(self, file: FileRef | None) -> bool:
         """Return whether the file fits in the budget for files read into memory."""
-        held = sum(one.size_bytes for files in self._files.values() for one in files.all if one.stays)
-        wanted = held + (0 if file is None else file.size_bytes)
+        wanted = self._file_cache.copied_bytes + (0 if file is None else file.size_bytes)
         return not self._process_bytes_max or wanted <= self._process_bytes_max // IN_MEMORY_SHARE
 
     async def _index_meanwhile(self, segment: SealedSegment, files: ShelvedFiles, metrics: Mapping[int, str]) -> None:
@@ -243,11 +249,15 @@ class QueryNode:
             built = segment.indexes.get(field_id)
             if built is not None and not self._file_cache.is_limited:
                 segment.interim.forget(field_id)
+                self._interims.forget_field(segment.entry.segment_id, field_id)
             elif built is not None:
+                self._interims.forget_field(segment.entry.segment_id, field_id)
                 if built.value is None:
                     await self._code(segment, files, field_id, Metric(metric))
             elif self._has_interims and field_id in segment.entry.vectors:
-                await files.read(partial(self._build_interim, segment, field_id, Metric(metric)))
+                size_bytes = segment.entry.vectors[field_id].size_bytes
+                if self._interims.admit(segment.entry.segment_id, field_id, size_bytes):
+                    await files.read(partial(self._build_interim, segment, field_id, Metric(metric)))
 
     async def _build_interim(self, segment: SealedSegment, field_id: int, metric: Metric) -> None:
         vectors = segment.vectors(field_id)
@@ -332,6 +342,7 @@ class QueryNode:
 
     def _let_go(self, segment_id: int) -> None:
         segment, files = self._segments.pop(segment_id, None), self._files.pop(segment_id, None)
+        self._interims.forget(segment_id)
         if segment is not None:
             self._forget_repeats(segment)
             self._decoded.forget(segment)

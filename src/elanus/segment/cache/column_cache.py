@@ -36,10 +36,18 @@ class DecodedMemory:
         held = used.decoded_bytes
         self.total_bytes += held - self._held.pop(used, 0)
         self._held[used] = held
-        while self._bytes_max and self.total_bytes > self._bytes_max:
+        if self._bytes_max:
+            self.evict(self.total_bytes - self._bytes_max)
+
+    def evict(self, wanted_bytes: int) -> int:
+        """Free at least `wanted_bytes`, or everything, and return how much that was."""
+        freed = 0
+        while self._held and freed < wanted_bytes:
             oldest, held = self._held.popitem(last=False)
-            self.total_bytes -= held
+            freed += held
             oldest.forget_decoded()
+        self.total_bytes -= freed
+        return freed
 
     def forget(self, gone: Decoder) -> None:
         """Stop tracking a released segment."""

@@ -131,11 +131,13 @@ class ShelvedFiles:
         """
         file = NearFile(self, ref, open, stays=stays)
         self.all.append(file)
+        self.file_cache.copied_bytes += file.size_bytes if stays else 0
         return file
 
     def drop(self, files: Iterable[NearFile[Any]]) -> None:
         """Remove files from the segment. They are evicted once no read is in flight."""
         gone = tuple(files)
+        self.file_cache.copied_bytes -= sum(file.size_bytes for file in self.all if file.stays and file in gone)
         self.all = [file for file in self.all if file not in gone]
         self.dropped += gone
         self.file_cache.tidy(self)
@@ -181,6 +183,8 @@ class FileCache:
     def __init__(self, runtime: Runtime, objects: ObjectStore) -> None:
         self.near_bytes = 0
         """Total size of the files that occupy cache space."""
+        self.copied_bytes = 0
+        """Total size of the files that are copied into process memory instead of being mapped."""
         self._runtime = runtime
         self._objects = objects
         self._lender = objects if isinstance(objects, Lender) else None

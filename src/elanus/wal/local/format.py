@@ -20,6 +20,7 @@ The checksum is CRC-32 (zlib), the fastest in the standard library: 4 GB/s where
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 FORMAT_VERSION: Final = 1
 FILE_MAGIC: Final = b"ELANUSWL"
 FRAME_MAGIC: Final = b"ELFR"
+_FRAME_START: Final = re.compile(re.escape(FRAME_MAGIC))
 FILE_HEADER_BYTES: Final = 96
 _FILE: Final = struct.Struct("<8sII9Q")
 _FRAME: Final = struct.Struct("<4sIIIQQQQQ")
@@ -131,7 +133,7 @@ def encode_file_header(header: FileHeader, pchannel: str) -> bytes:
     return padded[:_CHECKED_FROM] + struct.pack("<I", crc) + padded[_FILE_CHECKED_FROM:]
 
 
-def decode_file_header(data: bytes, name: FileName, pchannel: str) -> FileHeader | None:
+def decode_file_header(data: bytes | memoryview, name: FileName, pchannel: str) -> FileHeader | None:
     """Decode a file header, or return None if it is damaged or incomplete. Raises FormatError for another version."""
     if len(data) < FILE_HEADER_BYTES:
         return None
@@ -223,14 +225,12 @@ def frames(data: memoryview, place: int, seed: int, *, verify: bool = True) -> I
         place = frame.end
 
 
-def frame_headers_after(data: bytes, place: int, seed: int) -> Iterator[Frame]:
+def frame_headers_after(data: bytes | memoryview, place: int, seed: int) -> Iterator[Frame]:
     """Scan for valid frame headers at any offset from `place` on, including those after a damaged frame."""
-    found = data.find(FRAME_MAGIC, place)
-    while found >= 0:
-        frame = decode_frame_header(data, found, seed)
+    for found in _FRAME_START.finditer(data, place):
+        frame = decode_frame_header(data, found.start(), seed)
         if frame is not None:
             yield frame
-        found = data.find(FRAME_MAGIC, found + 1)
 
 
 def records_of(frame: Frame, data: memoryview) -> list[tuple[Position, memoryview]]:

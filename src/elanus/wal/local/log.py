@@ -240,10 +240,9 @@ class FileLog:
 
     def _load(self, reader: ChainReader, file: ChainFile) -> memoryview:
         try:
-            data = self._runtime.files.read(reader.path(file.name), 0, file.kept_bytes)
+            return self._runtime.files.map(reader.path(file.name))[: file.kept_bytes]
         except FileNotFoundError:
             raise TruncatedError(f"{reader.path(file.name)}: truncated during the read") from None
-        return memoryview(data)
 
     def _remove(self, reader: ChainReader, names: Sequence[FileName]) -> None:
         """Remove files oldest first, so that an interruption leaves no gap."""

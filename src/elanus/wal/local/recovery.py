@@ -83,7 +83,8 @@ class _Loaded:
     """A file, scanned up to its first invalid frame."""
 
     header: FileHeader
-    data: bytes
+    data: memoryview
+    """Mapped, so that opening all channels at once takes nothing from the memory budget."""
     sound_bytes: int
     mark: int
     """Offset up to which the file is known to be synced; 0 if there is no sync mark."""
@@ -132,7 +133,7 @@ class ChainReader:
         abandoned: list[FileName] = []
         proven: dict[FileName, int] = {}
         for name in reversed(names):
-            data = self._files.read(self.path(name))
+            data = self._files.map(self.path(name))
             loaded = self._load(name, data)
             if loaded is not None and loaded.sound_bytes >= loaded.header.own_from:
                 self._refuse_damage_below_a_mark(loaded, proven.get(name, 0))
@@ -168,7 +169,7 @@ class ChainReader:
             abandoned=tuple(map(str, abandoned)),
         )
         surplus = tuple(other for other in names if other not in used)
-        return Recovery(link, last, tail, memoryview(head.data), files, surplus, report)
+        return Recovery(link, last, tail, head.data, files, surplus, report)
 
     def _verify_chain(self, header: FileHeader, replay_from: Position) -> tuple[tuple[ChainFile, ...], int]:
         """Follow the links back to `replay_from`, verifying every byte that belongs to the chain."""
@@ -187,7 +188,7 @@ class ChainReader:
     def _load_kept(self, name: FileName, kept_bytes: int) -> _Loaded:
         path = self.path(name)
         try:
-            data = self._files.read(path, 0, kept_bytes)
+            data = self._files.map(path)[:kept_bytes]
         except FileNotFoundError:
             raise CorruptedError(f"{path}: missing, but its records are needed") from None
         loaded = self._load(name, data)
@@ -196,7 +197,7 @@ class ChainReader:
             raise CorruptedError(f"{path}: damaged at offset {place}, below {kept_bytes} which was synced")
         return loaded
 
-    def _load(self, name: FileName, data: bytes) -> _Loaded | None:
+    def _load(self, name: FileName, data: memoryview) -> _Loaded | None:
         """Scan a file once. To bound memory, retain only the frames after the newest sync mark."""
         header = decode_file_header(data, name, self.pchannel)
         if header is None:
@@ -205,7 +206,7 @@ class ChainReader:
         marked: Position | Frame = header.last
         previous: Position | Frame = header.last
         tail: deque[Frame] = deque()
-        for frame in frames(memoryview(data), FILE_HEADER_BYTES, name.seed(self.pchannel)):
+        for frame in frames(data, FILE_HEADER_BYTES, name.seed(self.pchannel)):
             if frame.record_count:
                 self._check_order(name, previous, frame)
                 previous = frame

@@ -98,6 +98,7 @@ class _Opened:
     """Whether that term was opened in this log, even if it has no record."""
     messages: int = 0
     bytes_read: int = 0
+    kept_bytes_max: int = KEPT_BYTES_MAX
     _kept_bytes: int = 0
 
     def saw(self, entry: Entry) -> None:
@@ -112,7 +113,7 @@ class _Opened:
         if entry.first <= self.replay_from:
             self.kept, self._kept_bytes = [], 0
         self._kept_bytes += entry.size
-        if self._kept_bytes <= KEPT_BYTES_MAX:
+        if self._kept_bytes <= self.kept_bytes_max:
             self.kept.append(entry)
 
 
@@ -158,6 +159,7 @@ class BrokerLog:
         """
         for _ in range(BEGINNINGS_MAX):
             opened = _Opened(topic, await topic.beginning(), replay_from=replay_from)
+            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(KEPT_BYTES_MAX)
             try:
                 return opened, await self._count(own, opened)
             except TruncatedError:

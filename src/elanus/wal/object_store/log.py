@@ -138,6 +138,7 @@ class _Opened:
     bytes_read: int = 0
     kept: dict[Key, Slot] = field(default_factory=dict)
     kept_bytes: int = 0
+    kept_bytes_max: int = KEPT_BYTES_MAX
 
     @property
     def report(self) -> OpenReport:
@@ -149,7 +150,7 @@ class _Opened:
         self.bytes_read += len(slot.data)
         if slot.is_fence:
             return
-        if self.kept_bytes + len(slot.data) <= KEPT_BYTES_MAX and slot.next > Key(*replay_from[:2]):
+        if self.kept_bytes + len(slot.data) <= self.kept_bytes_max and slot.next > Key(*replay_from[:2]):
             self.kept[slot.key] = slot
             self.kept_bytes += len(slot.data)
 
@@ -227,6 +228,7 @@ class ObjectLog:
         try:
             start = await self._start(slots, replay_from)
             opened = _Opened(term, self._runtime.random.token(), replay_from, start)
+            opened.kept_bytes_max = self._runtime.memory.buffer_bytes(KEPT_BYTES_MAX)
             await self._walk_and_claim(slots, Walk(slots, start), opened, replay_from)
         except CorruptedError:
             await confirm()  # a newer owner may have truncated the log meanwhile

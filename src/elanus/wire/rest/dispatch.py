@@ -138,6 +138,7 @@ class RestFront:
         except RateLimitError as error:
             return _told(200, LIMITED, f"request is rejected by limiter, error: {error.message}")
         except ElanusError as error:
+            error.__traceback__ = None  # as in `Calls.answer`: its frames hold the request in a reference cycle
             return _told(200, error.code, error.message)
 
 

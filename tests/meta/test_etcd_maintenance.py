@@ -65,7 +65,7 @@ def test_an_etcd_that_syncs_first_is_taken(version: str) -> None:
     ("version", "better"), [("3.5.4", "3.5.5"), ("3.5.0", "3.5.5"), ("3.4.20", "3.4.21"), ("3.3.25", "3.4.21")]
 )
 def test_one_that_does_not_is_refused_with_what_to_take(version: str, better: str) -> None:
-    with pytest.raises(UnsafeEtcdError, match=f"etcd {version} .* take {better} or later"):
+    with pytest.raises(UnsafeEtcdError, match=f"etcd {version} .* upgrade to {better} or later"):
         check_version(version)
 
 

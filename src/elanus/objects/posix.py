@@ -1,23 +1,25 @@
-"""The ObjectStore of a local folder.
+"""The ObjectStore of a local directory.
 
-Theory. An object is written to a temporary file on the same volume, synced, and then *linked* to its name: link, unlike
-rename, fails when the name is taken, so that one of several writers wins and nobody's bytes are replaced. Then the name
-is made durable by syncing its folder, and only then `put` returns. A crash leaves at worst a temporary file, removed at
-the next opening, or a name that nobody was told of.
+An object is written to a temporary file on the same volume, synced, and then hard-linked to its name. Unlike rename,
+link fails if the name exists, so exactly one of several writers wins and no object is replaced. `put` returns only
+after syncing the directory has made the name durable. At worst a crash leaves a temporary file, which the next open
+removes, or an object whose put was never acknowledged.
 
-On disk a file is an object and a folder is a folder of the key. A name with a dot is a file, one without is a folder:
-an object whose last component has no dot gets the ending `.object` on disk. So listing needs no call per entry.
+Each object is a file and each key prefix a directory. Names with a dot are files and names without are directories; an
+object whose last component has no dot gets the suffix `.object` on disk. So listing needs no stat call per entry.
 
-1. Two writers put the same bytes, the first has linked but not yet synced the folder, the second finds its bytes there
-   and answers. It syncs the folder itself before it does.
-2. A sync fails. The kernel may have marked the pages clean, so a repeated put would succeed on air. The store takes no
-   more puts; reads go on.
+Three cases need care:
+
+1. Two writers put the same bytes. The first has linked but not yet synced the directory when the second finds its bytes
+   there. So the second also syncs the directory before it returns.
+2. A sync fails. The kernel may have marked the pages clean, so a retry could succeed without writing anything. The
+   store therefore rejects all further puts; reads continue.
 3. A directory under `collection/` is removed with its last object, so a writer may find that its directory is gone or
    was recreated. It creates the directory again, and makes the path durable only after the link, when the directory
    can no longer be removed.
 
-Where the file system has no hard links, the temporary file is renamed, after a look whether the name is free. A lock
-that every process of the machine heeds makes one step of the two.
+On file systems without hard links, the temporary file is renamed after checking that the name is unused. A machine-wide
+file lock makes the two steps atomic.
 """
 
 from __future__ import annotations

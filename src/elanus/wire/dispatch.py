@@ -182,7 +182,7 @@ class Calls:
 
 
 class AnswerTooLargeError(RequestError):
-    """1100: more than a message may hold."""
+    """Code 1100: the response exceeds the message size limit."""
 
     def __init__(self, size_bytes: int) -> None:
         super().__init__(

@@ -27,7 +27,7 @@ TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
-	test-cluster test-brokers bench sim sim-hunt clean
+	test-cluster test-brokers docs-reference bench sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -117,6 +117,9 @@ test-cluster: $(READY_DEV) ## Kill, pause and partition a real cluster on this m
 test-brokers: $(READY_DEV) ## The WAL's tests on a real Kafka and a real Pulsar; needs Java 17 and Maven
 	@sh tools/cluster_services.sh
 	@CI=1 $(PY) tools/test_brokers.py
+
+docs-reference: $(READY) ## Regenerate docs/reference after changing a setting, command, route, call, metric or error
+	@$(PY) tools/docs_reference.py
 
 bench: $(READY_DEV) ## Compare speed, recall and memory with Milvus, PostgreSQL, Weaviate and others
 	@$(PY) -m bench$(if $(PART),.$(PART)) $(ARGS)

@@ -143,7 +143,7 @@ def pods(documents: list[dict[str, Any]]) -> list[dict[str, Any]]:
 @pytest.mark.slow
 def test_the_chart_and_the_settings_take_the_examples_of_the_security_page(tmp_path: Path) -> None:
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
-    page = (ROOT / "docs" / "security.md").read_text()
+    page = (ROOT / "docs/guides/security.md").read_text()
     (values,) = re.findall(r"^```yaml\n(.*?)^```", page, re.S | re.M)
     (config,) = re.findall(r"^```toml\n(.*?)^```", page, re.S | re.M)
     for document in render({**SHARED, **yaml.safe_load(values)}):
@@ -176,7 +176,7 @@ def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:
 def test_a_log_on_brokers_is_named_as_the_docs_show() -> None:
     """Every variable of the examples says something to the client."""
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
-    examples = re.findall(r"^```yaml\n(wal: .*?)^```", (ROOT / "docs" / "deployment.md").read_text(), re.M | re.S)
+    examples = re.findall(r"^```yaml\n(wal: .*?)^```", (ROOT / "docs/guides/deployment.md").read_text(), re.M | re.S)
     found = []
     for example in examples:
         (url, environment), *others = map(check_pod, pods(render(SHARED | yaml.safe_load(example))))

@@ -208,7 +208,7 @@ def test_a_model_that_fails_is_told(client: MilvusClient, models: ModelServer, t
 @pytest.mark.extended
 def test_the_examples_of_the_manual(server: LocalServer) -> None:
     """With the models that come with the package, whose weights are on the Hugging Face hub."""
-    page = (Path(__file__).resolve().parents[2] / "docs" / "models.md").read_text()
+    page = (Path(__file__).resolve().parents[2] / "docs/guides/models.md").read_text()
     first, *others = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     ranked = next(text for text in others if text.startswith("ranker ="))
     text = f"{first}\n{ranked}".replace("http://127.0.0.1:19530", server.uri)

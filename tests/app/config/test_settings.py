@@ -9,8 +9,6 @@ import pytest
 from elanus.app.config import settings
 from elanus.app.config.settings import Settings, SettingsError
 
-ROOT = Path(__file__).resolve().parents[3]
-
 
 def refusal(**sources: object) -> str:
     with pytest.raises(SettingsError) as caught:
@@ -88,8 +86,3 @@ def test_every_setting_explains_itself() -> None:
         assert len(setting.description) > 20, setting.name
         assert setting.variable.startswith("ELANUS_")
         assert settings.explain(setting.name)
-
-
-def test_the_page_lists_them_all() -> None:
-    page = (ROOT / "docs" / "settings.md").read_text(encoding="utf-8")
-    assert page == settings.markdown(), "run: elanus settings --markdown > docs/settings.md"

@@ -55,5 +55,5 @@ def test_the_rule_itself_holds() -> None:
 
 
 def test_the_manual_names_what_is_switched_off() -> None:
-    page = (Path(__file__).parents[3] / "docs/durability.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/concepts/safety-rules.md").read_text()
     assert [name for name in SWITCHED_OFF if f"`{name}`" not in page] == []

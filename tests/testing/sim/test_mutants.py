@@ -38,5 +38,5 @@ def test_a_rule_switched_off_is_found(name: str, record_property: pytest.RecordP
 
 
 def test_the_manual_names_every_rule_that_is_switched_off() -> None:
-    page = (Path(__file__).parents[3] / "docs/durability.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/concepts/safety-rules.md").read_text()
     assert [name for name in MUTANTS if f"`{name}`" not in page] == []

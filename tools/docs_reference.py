@@ -1,0 +1,288 @@
+"""Regenerate the parts of `docs/reference` that come from the code: `make docs-reference`.
+
+A page marks each generated part with `<!-- generated: NAME -->` and `<!-- end -->`; the prose around it is written by
+hand. `settings.md` is generated as a whole. With `--check`, nothing is written, and stale pages are an error.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ast
+import inspect
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib import import_module
+from pathlib import Path
+
+import msgspec
+from list_api import PUBLIC_MODULES, SOURCE
+
+import elanus
+from elanus.access import privileges
+from elanus.app import cli
+from elanus.app.config import settings
+from elanus.base import limits
+from elanus.base.errors import ElanusError
+from elanus.http.limits import HttpLimits
+from elanus.index import parameters, registry
+from elanus.wire import rpc_table
+from elanus.wire.rest import paths, version1
+
+REFERENCE = Path(__file__).resolve().parents[1] / "docs" / "reference"
+PART = re.compile(r"(<!-- generated: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+ERROR_MODULES = ("elanus.base.errors", "elanus.model.errors", "elanus.index.errors", "elanus.expr.errors")
+
+
+def table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+    """Return a Markdown table."""
+    lines = [" | ".join(" ".join(str(cell).split()).replace("|", "\\|") for cell in row) for row in (head, *rows)]
+    return "\n".join([f"| {lines[0]} |", "|---" * len(head) + "|", *(f"| {line} |" for line in lines[1:])])
+
+
+def names(items: Iterable[object]) -> str:
+    """Return the items as a comma-separated list of code spans."""
+    return ", ".join(f"`{item}`" for item in items)
+
+
+def summary(documented: object) -> str:
+    """Return the first paragraph of a docstring."""
+    return " ".join((inspect.getdoc(documented) or "").partition("\n\n")[0].split())
+
+
+def size(count: int) -> str:
+    """Return a number of bytes in MiB where that is exact."""
+    return f"{count // limits.MIB} MiB" if count % limits.MIB == 0 else f"{count:,} bytes"
+
+
+def commands() -> str:
+    """Describe each command and its options."""
+    (subparsers,) = (action for action in cli.parser()._actions if isinstance(action, argparse._SubParsersAction))
+    parts = [
+        table(
+            ("Command", "Purpose"),
+            ((f"[`{one.dest}`](#elanus-{one.dest})", one.help) for one in subparsers._choices_actions),
+        )
+    ]
+    for name, command in subparsers.choices.items():
+        actions = [action for action in command._actions if action.dest != "help" and action.help != argparse.SUPPRESS]
+        rows = ((f"`{argument(action)}`", (action.help or "") % vars(action)) for action in actions)
+        parts += [f"## elanus {name}", command.description or "", table(("Argument", "Meaning"), rows)]
+    return "\n\n".join(parts)
+
+
+def argument(action: argparse.Action) -> str:
+    """Return an argument as it is typed. Alternatives are joined by slashes, since a bar would end a table cell."""
+    value = str(action.metavar or "/".join(map(str, action.choices or ())) or action.dest.upper()).replace("|", "/")
+    if action.nargs in ("?", "*"):
+        value = f"[{value}]"
+    return " ".join([*action.option_strings[-1:], *([] if action.nargs == 0 else [value])])
+
+
+def functions() -> str:
+    """Describe the functions of the `elanus` package."""
+    parts = []
+    for name in elanus.__all__:
+        if inspect.isfunction(function := getattr(elanus, name)):
+            signature = re.sub(r"(: |-> )(['\"])(.*?)\2", r"\1\3", str(inspect.signature(function)))
+            parts += [f"### elanus.{name}", f"```python\nelanus.{name}{signature}\n```", inspect.getdoc(function) or ""]
+    return "\n\n".join(parts)
+
+
+def modules() -> str:
+    """List the public modules."""
+    return table(
+        ("Module", "Contents"), ((f"`{name}`", summary(import_module(name))) for name in sorted(PUBLIC_MODULES))
+    )
+
+
+def body_keys(body: type) -> str:
+    """List the keys of a request body, except `dbName`, which all of them take."""
+    return names(field.encode_name for field in msgspec.structs.fields(body) if field.encode_name != "dbName")
+
+
+def routes() -> str:
+    """List the REST routes by resource."""
+    parts = []
+    for resource in sorted({path.partition("/")[0] for path in paths.PATHS}):
+        rows = (
+            (f"`{path}`", body_keys(body))
+            for path, (body, _) in sorted(paths.PATHS.items())
+            if path.startswith(f"{resource}/")
+        )
+        parts += [f"### {resource}", table(("Path", "Body keys"), rows)]
+    parts += ["### Not supported", f"These routes fail with code 10: {names(paths.UNSERVED)}."]
+    methods = (("GET", version1.GET_PATHS), ("POST", version1.POST_PATHS))
+    rows = ((f"`{method} {path}`", body_keys(body)) for method, known in methods for path, (body, _) in known.items())
+    return "\n\n".join([*parts, "## Version 1", "Paths are below `/v1/vector/`.", table(("Route", "Keys"), rows)])
+
+
+def allowed_values(parameter: parameters.Parameter) -> str:
+    """Describe the values that an index parameter accepts."""
+    if isinstance(parameter, parameters.ChoiceParameter):
+        return names(parameter.choices)
+    if isinstance(parameter, parameters.FlagParameter):
+        return "`true`, `false`"
+    kind = "integer" if isinstance(parameter, parameters.IntegerParameter) else "number"
+    if parameter.high >= parameters.INT32_MAX:
+        return f"{kind}, at least {parameter.low:g}"
+    below = "below " if getattr(parameter, "is_open", False) else ""
+    return f"{kind}, {parameter.low:g} to {below}{parameter.high:g}"
+
+
+def index_types() -> str:
+    """Describe each vector index type: field types, metrics and parameters."""
+    parts = []
+    for kind in registry.INDEX_TYPES.values():
+        if registry.is_scalar(kind.name) or kind.name in ("AUTOINDEX", "FAISS"):
+            continue
+        types, metrics = sorted(one.name for one in kind.data_types), sorted(kind.metrics)
+        parts += [f"### {kind.name}", f"Fields: {names(types)}. Metrics: {names(metrics)}."]
+        rows = [
+            (f"`{one.name}`", stage, allowed_values(one), "" if one.default is None else f"`{one.default}`")
+            for stage, known in (("build", kind.build_parameters), ("search", kind.search_parameters))
+            for one in known
+        ]
+        if rows:
+            parts.append(table(("Parameter", "Used at", "Values", "Default"), rows))
+    return "\n\n".join(parts)
+
+
+def declared_metrics() -> Iterator[tuple[str, str, str, str]]:
+    """Yield each metric's name, type, labels and help text. The source is parsed, as some exist only in a server."""
+    for file in SOURCE.rglob("*.py"):
+        text = file.read_text(encoding="utf-8")
+        if '"elanus_' not in text:
+            continue
+        for node in ast.walk(ast.parse(text)):
+            match node:
+                case ast.Call(
+                    func=ast.Attribute(attr="counter" | "gauge" | "histogram" as kind),
+                    args=[ast.Constant(value=str(name)), description, *more],
+                ):
+                    labels = ast.literal_eval(more[0]) if more else ()
+                    yield f"`{name}`", kind, names(labels), ast.literal_eval(description)
+
+
+def metrics() -> str:
+    """List the Prometheus metrics."""
+    return table(("Metric", "Type", "Labels", "Meaning"), sorted(set(declared_metrics())))
+
+
+def errors() -> str:
+    """List the errors by code."""
+    found = {
+        value
+        for module in map(import_module, ERROR_MODULES)
+        for value in vars(module).values()
+        if inspect.isclass(value) and issubclass(value, ElanusError) and not value.__name__.startswith("_")
+    } - {ElanusError}
+    rows = (
+        (one.code, f"`{one.__name__}`", re.sub(r"^\d+: (.)", lambda m: m[1].upper(), summary(one)), one.action.value)
+        for one in sorted(found, key=lambda one: (one.code, one.__name__))
+    )
+    return table(("Code", "Error", "Meaning", "Action"), rows)
+
+
+def fixed_limits() -> str:
+    """List the limits that no setting changes."""
+    http = HttpLimits()
+    rows = (
+        ("Name length", f"{limits.NAME_LENGTH_MAX} characters"),
+        ("Fields per collection", limits.FIELD_COUNT_MAX),
+        ("Vector fields per collection", limits.VECTOR_FIELD_COUNT_MAX),
+        ("Shards per collection", limits.SHARD_COUNT_MAX),
+        ("Replicas per collection", f"{limits.REPLICA_COUNT_MAX:,}"),
+        ("Vector dimensions", f"{limits.DIMENSION_MIN} to {limits.DIMENSION_MAX:,}"),
+        ("VARCHAR value", size(limits.VARCHAR_BYTES_MAX)),
+        ("TEXT value", size(limits.TEXT_BYTES_MAX)),
+        ("JSON value", size(limits.JSON_BYTES_MAX)),
+        ("JSON nesting and path depth", limits.JSON_DEPTH_MAX),
+        ("Geometry nesting", limits.GEOMETRY_DEPTH_MAX),
+        ("Array elements", f"{limits.ARRAY_CAPACITY_MAX:,}"),
+        ("Nulls and defaults filled in for one write", size(limits.FILLED_BYTES_MAX)),
+        ("`limit` of a search", f"{limits.TOP_K_MAX:,}"),
+        ("`offset` + `limit`", f"{limits.RESULT_WINDOW_MAX:,}"),
+        ("Query vectors per search", f"{limits.QUERY_COUNT_MAX:,}"),
+        ("Groups of an aggregating query", f"{limits.QUERY_GROUP_COUNT_MAX:,}"),
+        ("Request", size(limits.REQUEST_BYTES_MAX)),
+        ("Output fields of one response", size(limits.OUTPUT_BYTES_MAX)),
+        ("Response", size(limits.RESPONSE_BYTES_MAX)),
+        ("Request headers", size(http.header_bytes_max)),
+        ("Concurrent requests per connection", f"{http.requests_max:,}"),
+    )
+    return table(("Limit", "Value"), rows)
+
+
+def calls() -> str:
+    """List Milvus's gRPC calls by their support."""
+    known = sorted(rpc_table.CALLS.items())
+    rows = (
+        (f"`{name}`", names([call.need.privilege]) if call.need.privilege else "any user")
+        for name, call in known
+        if call.is_served
+    )
+    return "\n\n".join(
+        (
+            "### Supported calls",
+            table(("Call", "Required privilege"), rows),
+            "### Rejected calls",
+            f"These fail with code 10: {names(name for name, call in known if not call.is_served)}.",
+            f"These return the gRPC status `UNIMPLEMENTED`: {names(sorted(rpc_table.ABSENT))}.",
+        )
+    )
+
+
+def privilege_groups() -> str:
+    """List the built-in privilege groups, each as an addition to the one before it."""
+    rows, previous = [], ""
+    for name, members in privileges.GROUPS.items():
+        if name.endswith("ReadOnly"):
+            rows.append((f"`{name}`", names(sorted(members))))
+        else:
+            rows.append(
+                (f"`{name}`", f"All of `{previous}`, and {names(sorted(members - privileges.GROUPS[previous]))}")
+            )
+        previous = name
+    ungrouped = sorted(set(privileges.PRIVILEGES).difference(*privileges.GROUPS.values()))
+    return table(("Group", "Privileges"), [*rows, ("In no group", names(ungrouped))])
+
+
+PARTS: dict[str, Callable[[], str]] = {
+    part.__name__: part
+    for part in (
+        commands,
+        functions,
+        modules,
+        routes,
+        index_types,
+        metrics,
+        errors,
+        fixed_limits,
+        calls,
+        privilege_groups,
+    )
+}
+
+
+def current(page: Path) -> str:
+    """Return the text that a page should have."""
+    if page.name == "settings.md":
+        return settings.markdown()
+    return PART.sub(lambda part: f"{part[1]}\n{PARTS[part[2]]()}\n\n{part[3]}", page.read_text(encoding="utf-8"))
+
+
+def main() -> None:
+    """Rewrite the stale pages, or with `--check` exit with their names."""
+    options = argparse.ArgumentParser(description=__doc__)
+    options.add_argument("--check", action="store_true", help="write nothing; fail if a page is stale")
+    pages = {page: current(page) for page in sorted(REFERENCE.glob("*.md"))}
+    stale = {page: text for page, text in pages.items() if text != page.read_text(encoding="utf-8")}
+    if options.parse_args().check and stale:
+        sys.exit(f"stale in docs/reference: {', '.join(page.name for page in stale)}; run: make docs-reference")
+    for page, text in stale.items():
+        page.write_text(text, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from elanus.base.loopback import is_loopback, keep_direct
+from elanus.base.addresses import is_loopback, keep_direct
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.1.2.3", "::1", "[::1]"])

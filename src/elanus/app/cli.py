@@ -32,8 +32,8 @@ from elanus.app.server.serve import (
     warn_of_open_port,
 )
 from elanus.app.server.standalone import Standalone
+from elanus.base.addresses import keep_direct
 from elanus.base.errors import ElanusError
-from elanus.base.loopback import keep_direct
 
 FLAGS = (
     "--data",

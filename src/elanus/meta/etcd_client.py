@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 import grpc
 import msgspec
 
+from elanus.base.addresses import is_loopback
 from elanus.base.errors import ElanusError, UnavailableError
 from elanus.base.limits import MIB
-from elanus.base.loopback import is_loopback
 from elanus.base.runtime.backoff import Backoff
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.etcd_errors import NO_AUTHENTICATION, Proof, meaning_of

@@ -17,9 +17,8 @@ from urllib.parse import urlsplit
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.addresses import Address, parse_address
+from elanus.base.addresses import Address, is_loopback, parse_address
 from elanus.base.errors import CorruptedError
-from elanus.base.loopback import is_loopback
 from elanus.base.protobuf import chunk, content, contents, fields, number
 from elanus.base.runtime.interfaces import Compute
 from elanus.base.runtime.offload import run_weighed

@@ -11,8 +11,8 @@ from elanus.access.policy import ROOT
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
 from elanus.app.server.listener import ClientServer
 from elanus.app.server.process import Host
+from elanus.base.addresses import is_loopback
 from elanus.base.errors import ElanusError
-from elanus.base.loopback import is_loopback
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.wire.auth.authenticate import Logins
 from elanus.wire.auth.authorize import AccessGate

@@ -26,8 +26,8 @@ from typing import Any, NoReturn, Protocol, TextIO, runtime_checkable
 
 from elanus.app.config.settings import ServerSettings, Settings
 from elanus.app.server.health import STARTING, HealthServer, Probes, bind, not_degraded
+from elanus.base.addresses import is_loopback as is_loopback  # re-exported
 from elanus.base.errors import Action, ElanusError, InUseError
-from elanus.base.loopback import is_loopback as is_loopback  # re-exported
 from elanus.objects.remote import StoreRefusesError
 
 try:

@@ -14,8 +14,8 @@ from urllib.request import getproxies, proxy_bypass
 
 import msgspec
 
+from elanus.base.addresses import is_loopback
 from elanus.base.limits import KIB, MIB
-from elanus.base.loopback import is_loopback
 from elanus.base.runtime.interfaces import Clock
 from elanus.base.runtime.thread_pools import ThreadPool
 

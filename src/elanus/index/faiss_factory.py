@@ -15,8 +15,7 @@ from elanus.index.contract import IndexType, ResolvedIndex
 from elanus.index.declaration import FLOAT_METRICS, FLOAT_TYPES, Declaration
 from elanus.index.errors import IndexParameterError
 from elanus.index.graphs.hnsw import EF, Hnsw
-from elanus.index.graphs.hnsw_pq import HnswPq
-from elanus.index.graphs.hnsw_sq import HnswSq
+from elanus.index.graphs.hnsw_quantized import HnswPq, HnswSq
 from elanus.index.inverted_file.ivf import NPROBE
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
 from elanus.index.inverted_file.ivf_flat import IvfFlat

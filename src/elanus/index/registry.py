@@ -32,9 +32,7 @@ from elanus.index.faiss_factory import FaissNamed
 from elanus.index.file import read_trailer
 from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
-from elanus.index.graphs.hnsw_pq import HnswPq
-from elanus.index.graphs.hnsw_prq import HnswPrq
-from elanus.index.graphs.hnsw_sq import HnswSq
+from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
 from elanus.index.inverted_file.ivf_flat import IvfFlat
 from elanus.index.inverted_file.ivf_pq import IvfPq

@@ -18,10 +18,7 @@ from elanus.index.graphs.hnsw import EF, Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswSq
 from elanus.index.inverted_file.ivf import NPROBE
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
-from elanus.index.inverted_file.ivf_flat import IvfFlat
-from elanus.index.inverted_file.ivf_pq import IvfPq
-from elanus.index.inverted_file.ivf_rabitq import IvfRabitq
-from elanus.index.inverted_file.ivf_sq8 import IvfSq8
+from elanus.index.inverted_file.ivf_types import IvfFlat, IvfPq, IvfRabitq, IvfSq8
 from elanus.index.scan.flat import Flat
 from elanus.model.schema import FieldSchema
 from elanus.model.types import DataType

@@ -34,10 +34,7 @@ from elanus.index.graphs.diskann import DiskAnn
 from elanus.index.graphs.hnsw import Hnsw
 from elanus.index.graphs.hnsw_quantized import HnswPq, HnswPrq, HnswSq
 from elanus.index.inverted_file.ivf_binary import BinIvfFlat
-from elanus.index.inverted_file.ivf_flat import IvfFlat
-from elanus.index.inverted_file.ivf_pq import IvfPq
-from elanus.index.inverted_file.ivf_rabitq import IvfRabitq
-from elanus.index.inverted_file.ivf_sq8 import IvfSq8
+from elanus.index.inverted_file.ivf_types import IvfFlat, IvfPq, IvfRabitq, IvfSq8
 from elanus.index.inverted_file.scann import Scann
 from elanus.index.inverted_index.minhash_lsh import MinHashLsh
 from elanus.index.inverted_index.sparse_index import SparseInverted, SparseWand

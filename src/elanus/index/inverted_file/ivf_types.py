@@ -1,0 +1,166 @@
+"""The IVF index types, which differ in how they encode the vectors in a list.
+
+IVF_FLAT: IVF over the raw vectors. Narrow types such as float16 keep their stored precision.
+
+IVF_SQ8: IVF with 8-bit scalar quantization between the minimum and maximum of each dimension.
+
+IVF_PQ: IVF with each vector's residual product-quantized into `m` subvectors of `nbits` bits.
+
+See Jégou, Douze, Schmid 2011, "Product quantization for nearest neighbor search", section IV.
+
+IVF_RABITQ: one bit per dimension of the randomly rotated vector, plus two factors that nearly unbias the score.
+
+See Gao, Long 2024, "RaBitQ: quantizing high-dimensional vectors with a theoretical error bound". Rows are scored in
+blocks from in-register lookup tables (fast scan): a hundred times faster than one by one, with the same recall.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from elanus.index.contract import ResolvedIndex, SearchParams
+from elanus.index.declaration import FLOAT_TYPES, LIST_TYPES
+from elanus.index.errors import IndexParameterError
+from elanus.index.inverted_file.ivf import NLIST, NPROBE, TRAIN_SEED, IvfType, Lists
+from elanus.index.parameters import IntegerParameter, Setting
+from elanus.index.scan.faiss_kernels import library
+from elanus.index.scan.refine import (
+    PQ_NITER,
+    REFINE,
+    REFINE_K,
+    check_product_code,
+    code_bits,
+    natively_coded,
+    quantizer,
+    quiet_clustering,
+    refine_type,
+)
+from elanus.model.schema import FieldSchema
+
+FLOAT_NS: Final = 0.15
+FLAT_CODE_NS: Final = 0.13
+
+
+class IvfFlat(IvfType):
+    """The IVF_FLAT index type."""
+
+    name = "IVF_FLAT"
+    data_types = FLOAT_TYPES | LIST_TYPES
+
+    def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
+        """Resolve with the scalar quantizer that matches the field's storage type."""
+        return natively_coded(super().resolve(params, field), field)
+
+    def is_coded(self, params: Mapping[str, Setting]) -> bool:
+        """Treat narrow types as quantized, since normalized vectors are only approximated in them."""
+        return "code" in params
+
+    def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
+        return dimension * (FLAT_CODE_NS if "code" in params else FLOAT_NS)
+
+    def empty(self, lists: Lists) -> Any:
+        """Store float32, or scalar codes of the field's storage type."""
+        faiss = library()
+        if "code" not in lists.params:
+            return faiss.IndexIVFFlat(lists.quantizer, lists.dimension, lists.count, lists.metric)
+        code = quantizer(str(lists.params["code"]))
+        return faiss.IndexIVFScalarQuantizer(lists.quantizer, lists.dimension, lists.count, code, lists.metric, False)
+
+
+SQ8_CODE_NS: Final = 0.15
+
+
+class IvfSq8(IvfType):
+    """The IVF_SQ8 index type."""
+
+    name = "IVF_SQ8"
+
+    def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
+        return dimension * SQ8_CODE_NS
+
+    def empty(self, lists: Lists) -> Any:
+        """Quantize the vectors rather than their residuals, so that scoring only needs to decode."""
+        code = quantizer("SQ8")
+        return library().IndexIVFScalarQuantizer(
+            lists.quantizer, lists.dimension, lists.count, code, lists.metric, False
+        )
+
+
+PART_NS: Final = 2.5
+LIST_SHARE_NS: Final = 2.0
+"""Cost of a row: per subvector, plus its share of the per-list work."""
+
+
+class IvfPq(IvfType):
+    """The IVF_PQ index type."""
+
+    name = "IVF_PQ"
+    build_parameters = (NLIST, IntegerParameter("m", 1, 65536), IntegerParameter("nbits", 1, 24, 8))
+
+    def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
+        """Require `m`, which must divide the dimension."""
+        super().check_field(params, field)
+        if "m" not in params:
+            raise IndexParameterError("param 'm' not exist in json")
+        check_product_code(self.built(params), field)
+
+    def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
+        return int(params["m"]) * PART_NS + LIST_SHARE_NS
+
+    def fitted(self, params: dict[str, Setting], row_count: int) -> dict[str, Setting]:
+        """Also reduce `nbits` if there are few rows."""
+        return super().fitted(params, row_count) | {"nbits": code_bits(params["nbits"], row_count)}
+
+    def training_rows_min(self, params: Mapping[str, Setting]) -> int:
+        """Require one row per PQ centroid."""
+        return int(2 ** int(params["nbits"]))
+
+    def empty(self, lists: Lists) -> Any:
+        """Store PQ codes of the residuals."""
+        parts, bits = int(lists.params["m"]), int(lists.params["nbits"])
+        index = library().IndexIVFPQ(lists.quantizer, lists.dimension, lists.count, parts, bits, lists.metric)
+        quiet_clustering(index.pq.cp)
+        index.pq.cp.niter = PQ_NITER
+        return index
+
+
+BIT_NS: Final = 0.03
+ROW_NS: Final = 4.0
+BLOCK_ROWS: Final = 32
+
+
+class IvfRabitq(IvfType):
+    """The IVF_RABITQ index type."""
+
+    name = "IVF_RABITQ"
+    build_parameters = (NLIST, REFINE, refine_type())
+    search_parameters = (
+        NPROBE,
+        IntegerParameter("rbq_bits_query", 0, 8, 0),
+        IntegerParameter("rbq_query_bits", 0, 8, 0),
+        REFINE_K,
+    )
+
+    def row_ns(self, dimension: int, params: Mapping[str, Setting]) -> float:
+        return dimension * BIT_NS + ROW_NS
+
+    def empty(self, lists: Lists) -> Any:
+        """Create a random rotation followed by lists of binary codes."""
+        faiss = library()
+        bits = faiss.IndexIVFRaBitQFastScan(
+            lists.quantizer, lists.dimension, lists.count, lists.metric, BLOCK_ROWS, True, 1
+        )
+        rotation = faiss.RandomRotationMatrix(lists.dimension, lists.dimension)
+        rotation.init(TRAIN_SEED)
+        return faiss.IndexPreTransform(rotation, bits)
+
+    def search_parameters_of(self, nprobe: int, chosen: Any, params: SearchParams) -> Any:
+        """Apply `rbq_bits_query`, the bits per dimension of the quantized query; 0 means as many as the tables hold.
+
+        Milvus's user guide calls it `rbq_query_bits`.
+        """
+        faiss = library()
+        given = params.get("rbq_bits_query", params.get("rbq_query_bits", 0))
+        inner = faiss.IVFRaBitQSearchParameters(nprobe=nprobe, sel=chosen, qb=given if isinstance(given, int) else 0)
+        return faiss.SearchParametersPreTransform(index_params=inner)

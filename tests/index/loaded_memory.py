@@ -21,8 +21,7 @@ from elanus.base.process.malloc_tuning import keep_heap_small, release_memory
 from elanus.base.runtime.interfaces import Runtime
 from elanus.base.runtime.system import real_runtime
 from elanus.index.columns.sparse import packed_queries
-from elanus.index.contract import VectorIndex
-from elanus.index.exact_index import CompleteIndex
+from elanus.index.contract import CompleteIndex, VectorIndex
 from elanus.index.planner import VectorSearch, search_planned
 from elanus.index.registry import build, file_version, lives_on_disk, load, resolve, validate_definition
 from elanus.index.scan.faiss_kernels import initialize_thread, library

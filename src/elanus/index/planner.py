@@ -35,8 +35,7 @@ import numpy as np
 
 from elanus.base.errors import check
 from elanus.index.columns.whole_query_scan import ScoredVectors, best_scored_among, scored_cost_us, search_scored
-from elanus.index.contract import BestRows, Bools, RowMask, Rows, SearchParams, VectorIndex
-from elanus.index.exact_index import CompleteIndex
+from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.inverted_index.sparse_index import as_scored
 from elanus.index.scan.brute_force import (
     best_among,

@@ -21,9 +21,8 @@ from elanus.base.chunked_numpy import distinct, stable_order
 from elanus.base.errors import check
 from elanus.base.runtime.thread_pools import run_in_threads
 from elanus.index.columns.minhash import BANDS, BITS, LSH, RANKS_ALL, Numbers, number_bits, numbers_of, share_of
-from elanus.index.contract import BestRows, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import BestRows, CompleteIndex, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.declaration import Declaration
-from elanus.index.exact_index import CompleteIndex
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.parameters import INT32_MAX, FlagParameter, IntegerParameter, NumberParameter
 from elanus.index.scan.brute_force import best_of, empty_answer

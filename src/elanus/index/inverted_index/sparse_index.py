@@ -30,9 +30,18 @@ from elanus.base.errors import check
 from elanus.index.columns.sparse import Dimensions, SparseVectors, query_terms
 from elanus.index.columns.whole_query_scan import ScoredVectors
 from elanus.index.compiled.postings import BLOCK, CODE_MAX, WINDOW, PostingLists, PostingsWanted, Terms, best_rows
-from elanus.index.contract import BestRows, Bools, Floats, ResolvedIndex, RowMask, Rows, SearchParams, VectorIndex
+from elanus.index.contract import (
+    BestRows,
+    Bools,
+    CompleteIndex,
+    Floats,
+    ResolvedIndex,
+    RowMask,
+    Rows,
+    SearchParams,
+    VectorIndex,
+)
 from elanus.index.declaration import Declaration
-from elanus.index.exact_index import CompleteIndex
 from elanus.index.file import Trailer, read_array, read_trailer, write_arrays
 from elanus.index.inverted_index.bm25 import K1, MEAN_LENGTH, SATURATION_DEFAULTS, B, Saturation, ScoredTexts
 from elanus.index.parameters import ChoiceParameter, NumberParameter, Setting

@@ -14,8 +14,7 @@ import numpy as np
 from elanus.base.errors import check
 from elanus.index.columns.sparse import SparseVectors
 from elanus.index.columns.whole_query_scan import scored_cost_us, search_scored
-from elanus.index.contract import BestRows, ResolvedIndex, RowMask, SearchParams
-from elanus.index.exact_index import CompleteIndex
+from elanus.index.contract import BestRows, CompleteIndex, ResolvedIndex, RowMask, SearchParams
 from elanus.index.inverted_index.sparse_index import PostingsIndex, SparseInverted, as_scored
 from elanus.index.scan.brute_force import best_of, empty_answer
 from elanus.model.types import Metric

@@ -12,8 +12,7 @@ from typing import Final
 import numpy as np
 
 from elanus.index.columns.whole_query_scan import ScoredVectors
-from elanus.index.contract import BestRows, Bools, RowMask, Rows, SearchParams, VectorIndex
-from elanus.index.exact_index import CompleteIndex
+from elanus.index.contract import BestRows, Bools, CompleteIndex, RowMask, Rows, SearchParams, VectorIndex
 from elanus.index.planner import NEARLY_ALL, VectorSearch, search_planned
 from elanus.index.vectors import Vectors
 from elanus.model.types import Metric

@@ -1,4 +1,4 @@
-"""Password authentication with a cache of results.
+"""Reads a caller's credentials from the request headers, and verifies passwords with a cache of results.
 
 Verifying a password takes tens of milliseconds of CPU time, so each (user, password) pair is verified once and cached
 for as long as the user's hash in the policy is unchanged. Verifications run serially on one thread, which pauses after
@@ -11,15 +11,40 @@ from __future__ import annotations
 import asyncio
 from base64 import b64decode
 from collections import Counter
+from collections.abc import Iterable
 from hashlib import blake2b
+from math import inf
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from elanus.access.authorize import Rights
 from elanus.access.passwords import matches
 from elanus.base.errors import OverloadedError
 from elanus.base.runtime.interfaces import Runtime
+from elanus.http.application import Peer
+from elanus.http.grpc import seconds_of
 from elanus.model.caller import Caller
 from elanus.model.errors import NotAuthenticatedError
+
+
+def caller_of(headers: Iterable[tuple[bytes, bytes]], peer: Peer, now_s: float) -> Caller:
+    """Return the caller of a gRPC request. `now_s` is the monotonic time from which its timeout counts."""
+    database = authorization = b""
+    deadline_s = inf
+    for name, value in headers:
+        if name == b"dbname":
+            database = value
+        elif name == b"authorization":
+            authorization = value
+        elif name == b"grpc-timeout":
+            deadline_s = now_s + (seconds_of(value) or inf)
+    return Caller(
+        database=database.decode("latin-1"),
+        authorization=authorization.decode("latin-1"),
+        address=peer.address,
+        certificate=peer.subject,
+        deadline_s=deadline_s,
+    )
+
 
 T = TypeVar("T")
 

@@ -19,7 +19,7 @@ from elanus.model.errors import BadParameterError, CallerError
 from elanus.nodes.protocols.backup import Backups, NewFile, NewPart, PieceRequest, Restoration, RestoreRequest
 from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
-from elanus.wire.auth.credentials import caller_of
+from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.auth.required_privileges import Need, needs
 from elanus.wire.dispatch import Calls
 from elanus.wire.rest.origin_check import refusal

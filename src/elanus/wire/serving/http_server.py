@@ -16,7 +16,7 @@ from elanus.http.server import Server
 from elanus.model.errors import CallerError
 from elanus.nodes.protocols.backup import Backups
 from elanus.nodes.protocols.contracts import Frontend
-from elanus.wire.auth.credentials import caller_of
+from elanus.wire.auth.authenticate import caller_of
 from elanus.wire.dispatch import Calls, Gate, Observe, Report, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestFront

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from elanus.base.limits import MIB
 from elanus.model.columns import Column
 from elanus.model.segment import FileRef, TextFile
-from elanus.segment.formats import compressed_text
+from elanus.segment.formats import text_files
 from elanus.segment.formats.files import ScalarFile, encode_texts, open_texts
 from elanus.segment.formats.open_files import HeldFile
 from elanus.segment.formats.text_files import PlacedTexts, Texts, arranged, joined, texts_of
@@ -34,7 +34,7 @@ def part_of(texts: list[str | None], file_bytes: int, number: int) -> Column:
     if not file_bytes:
         return Column(pa.array([text or "" for text in texts], pa.large_string()), None if valid.all() else valid)
     present = [text for text in texts if text is not None][::-1]
-    with patch.object(compressed_text, "PIECE_BYTES", 8):
+    with patch.object(text_files, "PIECE_BYTES", 8):
         data = b"".join(encode_texts(pa.array(present, pa.large_string())))
     file = TextFile(FileRef(f"text-{number}", file_bytes, 0), len(present))
     places = np.where(valid, len(present) - np.cumsum(valid), 0)
@@ -67,10 +67,10 @@ def test_moved_texts_are_those_of_their_rows(parts: list[tuple[list[str | None],
 def test_a_text_is_unpacked_with_few_others() -> None:
     listed = [f"line {number} " * 500 for number in range(200)] + ["x" * 300_000, "short", "y" * 300_000]
     texts = pa.array(listed, pa.large_string())
-    bounds = compressed_text.piece_bounds(texts).tolist()
+    bounds = text_files.piece_bounds(texts).tolist()
     sizes = [sum(map(len, listed[start:stop])) for start, stop in pairwise(bounds)]
     assert (bounds[0], bounds[-4:]) == (0, [200, 201, 202, 203])
-    assert max(sizes[:-3]) <= 2 * compressed_text.PIECE_BYTES
+    assert max(sizes[:-3]) <= 2 * text_files.PIECE_BYTES
     data = b"".join(encode_texts(texts))
     assert len(data) < texts.nbytes / 8
     assert open_texts(data, "t").take(pa.array([201, 0, 202])).to_pylist() == [listed[201], listed[0], listed[202]]

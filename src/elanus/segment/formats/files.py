@@ -24,7 +24,7 @@ from elanus.model.columns import Batch, Column, from_arrow, to_arrow
 from elanus.model.schema import CollectionSchema
 from elanus.segment.cache.small_file_cache import SMALL_BYTES, once_if_small
 from elanus.segment.deletes import Timestamps
-from elanus.segment.formats.compressed_text import PackedTexts, piece_bounds
+from elanus.segment.formats.text_files import PackedTexts, piece_bounds
 from elanus.segment.stacked_vectors import StackedVectors
 
 FORMAT_VERSION: Final = "1"

@@ -22,8 +22,7 @@ from elanus.exchange.coercion import fit
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import Choices, open_source
-from elanus.exchange.proposal import FieldProposal, Proposal, ProposalError, read_proposal, shown
-from elanus.exchange.schema_inference import propose, survey
+from elanus.exchange.proposal import FieldProposal, Proposal, ProposalError, propose, read_proposal, shown, survey
 from elanus.exchange.table_detection import RowFault
 from elanus.exchange.value_parsing import DateOrder, Spelling, convert, trimmed
 from elanus.model.schema import CollectionSchema

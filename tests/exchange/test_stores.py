@@ -13,7 +13,7 @@ import elanus
 from elanus.exchange.copying import CopyError, copy_collection
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.file_readers import Choices, TableSource, open_source
-from elanus.exchange.schema_inference import propose, survey
+from elanus.exchange.proposal import propose, survey
 
 pytestmark = pytest.mark.slow
 

@@ -1,18 +1,29 @@
-"""The proposed schema of an import, as a short TOML document that users can review, edit and pass back."""
+"""The proposed schema of an import: a short TOML document that users can review, edit and pass back.
+
+It is inferred from the files. Every row is inspected before anything is written.
+"""
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import tomllib
 import unicodedata
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
 
 from elanus.base.errors import ElanusError
+from elanus.base.limits import JSON_BYTES_MAX
+from elanus.exchange.file_readers import TableSource
+from elanus.exchange.table_detection import UNNAMED, RowFault
+from elanus.exchange.type_inference import KEY_NAME, ColumnSurvey, ColumnType, choose_spelling
 from elanus.exchange.value_parsing import DateOrder, Spelling
+from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 from elanus.rows.names import FIRST_CHARACTER, KEYWORDS
 
@@ -151,3 +162,189 @@ def field_names(columns: Sequence[str]) -> dict[str, str]:
             name = f"{first}_{count}"
         names[column] = name
     return names
+
+
+FAULTS_SHOWN: Final = 10
+KEY_BYTES_MAX: Final = 512
+_WORDY_BYTES: Final = 12
+"""Columns with a shorter mean length are labels, which are not worth a full-text index."""
+
+
+class Surveyed(NamedTuple):
+    """The column statistics, row count and invalid rows of all files."""
+
+    columns: Mapping[str, ColumnSurvey]
+    row_count: int
+    faults: tuple[RowFault, ...]
+    fault_count: int
+
+
+def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> Surveyed:
+    """Read every row once and collect statistics. `progress` receives the number of rows read so far."""
+    columns: dict[str, ColumnSurvey] = {}
+    faults: list[RowFault] = []
+    row_count = fault_count = 0
+    for source in sources:
+        for piece in source.read():
+            for name, array in piece.columns.items():
+                column = columns.setdefault(name, ColumnSurvey(name))
+                column.has_nulls |= column.count == 0 and row_count > 0
+                column.see(array, piece.lines, is_text=source.is_text, is_json=source.is_json)
+                if KEY_NAME.fullmatch(name) and not column.has_nulls:
+                    column.kept.append(array)
+            for name in columns.keys() - piece.columns.keys():
+                columns[name].has_nulls = True
+            fault_count += len(piece.faults)
+            faults += piece.faults[: FAULTS_SHOWN - len(faults)]
+            row_count += len(piece.lines)
+            progress(row_count)
+    return Surveyed(columns, row_count, tuple(faults), fault_count)
+
+
+def collection_name(paths: Sequence[str]) -> str:
+    """Derive a collection name from the first file's name."""
+    stem = os.path.basename(paths[0]).removesuffix(".gz").rpartition(".")[0] or os.path.basename(paths[0])
+    return field_names([stem])[stem]
+
+
+def propose(
+    collection: str,
+    found: Surveyed,
+    sources: Sequence[TableSource],
+    asked: Sequence[str],
+    embed: str,
+    *,
+    has_later_types: bool = True,
+) -> Proposal:
+    """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
+
+    Raises UnreadableError if a number or date is ambiguous, and ProposalError if `embed` is not a text column.
+    """
+    # A column with neither name nor values is blank space next to the table.
+    columns = {name: one for name, one in found.columns.items() if one.count or not name.startswith(UNNAMED)}
+    has_commas = all(source.has_commas for source in sources if source.is_text)
+    spelling = choose_spelling(columns.values(), asked, has_commas=has_commas)
+    kinds = {name: _kind(column.found(spelling), column, has_later_types) for name, column in columns.items()}
+    names = field_names(list(kinds))
+    if DYNAMIC_FIELD_NAME in kinds and kinds[DYNAMIC_FIELD_NAME].data_type is DataType.JSON:
+        names[DYNAMIC_FIELD_NAME] = DYNAMIC_FIELD_NAME
+    fields = {names[name]: _field(name, names[name], one, found.columns[name]) for name, one in kinds.items()}
+    key = next((names[name] for name in _key_order(kinds) if _is_key(kinds[name], found.columns[name])), "")
+    if key:
+        fields = {key: msgspec.structs.replace(fields[key], key=True), **{k: v for k, v in fields.items() if k != key}}
+    else:
+        fields = {_free("id", fields): FieldProposal("INT64", key=True, auto=True), **fields}
+    embedded = _text_field(embed, names, fields) if embed else ""
+    words = ""
+    if not embedded and not any(field.data_type.is_vector for field in fields.values()):
+        words = _wordiest(columns, names, fields)
+        if not words:
+            fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
+    for name in filter(None, (embedded, words)):
+        fields[name] = msgspec.structs.replace(fields[name], nullable=False)
+    return Proposal(collection, fields, spelling.decimal, spelling.dates, words, embedded)
+
+
+def has_proved(found: Surveyed, proposal: Proposal, sources: Sequence[TableSource]) -> bool:
+    """Return whether the survey behind this proposal has shown that every row can be imported."""
+    longest = max((column.longest for column in found.columns.values()), default=0)
+    are_alike = len({source.is_text for source in sources}) == 1
+    return are_alike and not found.fault_count and not proposal.embed and longest <= min(TEXT_BYTES_MAX, JSON_BYTES_MAX)
+
+
+def _field(column: str, name: str, found: ColumnType, survey: ColumnSurvey) -> FieldProposal:
+    return FieldProposal(
+        found.data_type.name,
+        source=column if column != name else "",
+        nullable=survey.has_nulls and not found.data_type.is_vector,
+        dim=found.dimension,
+        element=found.element.name if found.data_type is DataType.ARRAY else "",
+        element_nullable=found.data_type is DataType.ARRAY and survey.has_null_elements,
+        undeclared=name == DYNAMIC_FIELD_NAME,
+    )
+
+
+def _kind(found: ColumnType, column: ColumnSurvey, has_later_types: bool) -> ColumnType:
+    """Use TEXT for strings too long for VARCHAR or, without Milvus 3 types, JSON for arrays with nulls."""
+    if has_later_types and found.data_type is DataType.VARCHAR and column.longest > TEXT_BYTES_MAX:
+        return found._replace(data_type=DataType.TEXT)
+    if not has_later_types and found.data_type is DataType.ARRAY and column.has_null_elements:
+        return found._replace(data_type=DataType.JSON)
+    return found
+
+
+def _key_order(kinds: Mapping[str, ColumnType]) -> list[str]:
+    """Return the columns whose names suggest a primary key, most likely first."""
+    return sorted(filter(KEY_NAME.fullmatch, kinds), key=lambda name: (name.lower() not in ("id", "_id"), len(name)))
+
+
+def _is_key(found: ColumnType, column: ColumnSurvey) -> bool:
+    if column.has_nulls or found.data_type not in (DataType.INT64, DataType.VARCHAR) or column.longest > KEY_BYTES_MAX:
+        return False
+    kept = [one.cast(pa.int64()) if pa.types.is_floating(one.type) else one for one in column.kept]
+    are_texts = found.data_type is DataType.VARCHAR or any(pa.types.is_large_string(one.type) for one in kept)
+    kind = pa.large_string() if are_texts else pa.int64()
+    values = pa.chunked_array([one.cast(kind) for one in kept], kind)
+    return len(values) == column.count > 0 and pc.count_distinct(values).as_py() == len(values)
+
+
+def _free(name: str, fields: Mapping[str, FieldProposal]) -> str:
+    while name in fields:
+        name = f"{name}_"
+    return name
+
+
+def _text_field(column: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]) -> str:
+    name = names.get(column, column)
+    if name not in fields or not fields[name].data_type.is_string:
+        texts = [one for one, field in fields.items() if field.data_type.is_string]
+        raise ProposalError(f"there is no text column {column} to embed; text columns: {', '.join(texts) or 'none'}")
+    return name
+
+
+def _wordiest(
+    columns: Mapping[str, ColumnSurvey], names: Mapping[str, str], fields: Mapping[str, FieldProposal]
+) -> str:
+    """Return the text field with the longest mean length, for full-text search, or "" if none is long enough."""
+    mean = {
+        names[name]: column.text_bytes / max(1, column.text_count)
+        for name, column in columns.items()
+        if fields[names[name]].data_type.is_string and not fields[names[name]].key
+    }
+    best = max(mean, key=lambda name: mean[name], default="")
+    return best if best and mean[best] >= _WORDY_BYTES else ""
+
+
+def fitted(schema: CollectionSchema, guessed: Proposal, *, keeps_names: bool = False) -> Proposal:
+    """Adapt a proposal to an existing collection: its own fields, plus dynamic fields if it allows them.
+
+    With `keeps_names`, dynamic fields keep the file's column names.
+    """
+    known = {field.name.lower(): field for field in schema.fields if not field.is_dynamic and not field.struct_name}
+    structs = {struct.name for struct in schema.structs}
+    fields = {}
+    for name, guess in guessed.fields.items():
+        column = guess.source or name
+        field = known.get(column.strip().lower()) or known.get(name.lower())
+        if field is None:
+            if column in structs:
+                fields[column] = FieldProposal("JSON", nullable=True)
+            elif schema.dynamic is not None and not guess.auto and name != PLACEHOLDER:
+                called, source = (column, "") if keeps_names else (name, guess.source)
+                changes = {"source": source, "key": False, "nullable": True, "undeclared": True}
+                fields[called] = msgspec.structs.replace(guess, **changes)
+            continue
+        limits = {"max_length": field.max_length, "max_capacity": field.max_capacity}
+        if not guess.auto and not field.is_function_output and not field.auto_id:
+            fields[field.name] = FieldProposal(
+                field.data_type.name,
+                source=column if column != field.name else "",
+                key=field.is_primary,
+                nullable=field.nullable or field.default is not None,
+                dim=field.dimension,
+                element=field.element_type.name if field.data_type is DataType.ARRAY else "",
+                element_nullable=field.element_nullable,
+            )
+            changed = {name: value for name, value in limits.items() if value != getattr(guess, name)}
+            fields[field.name] = msgspec.structs.replace(fields[field.name], **changed)
+    return msgspec.structs.replace(guessed, collection=schema.name, fields=fields, words="", embed="")

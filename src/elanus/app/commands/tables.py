@@ -24,17 +24,19 @@ from elanus.exchange.copying import copy_collection
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import Choices, TableSource, open_source
 from elanus.exchange.importing import BadRowsError, fill, fitted_batches, has_later_types, make_collection
-from elanus.exchange.proposal import Proposal, read_proposal, shown
-from elanus.exchange.reading import read
-from elanus.exchange.schema_inference import (
+from elanus.exchange.proposal import (
     FAULTS_SHOWN,
+    Proposal,
     Surveyed,
     collection_name,
     fitted,
     has_proved,
     propose,
+    read_proposal,
+    shown,
     survey,
 )
+from elanus.exchange.reading import read
 from elanus.exchange.table_detection import RowFault
 from elanus.model.schema import DEFAULT_DATABASE
 

@@ -22,8 +22,7 @@ from elanus.wal.log import TruncatedError
 from elanus.wal.mq.client import Broker as Topics
 from elanus.wal.mq.fencing import CUT, Kind, accept
 from elanus.wal.mq.format import decode_message
-from elanus.wal.mq.kafka import KafkaBroker
-from elanus.wal.mq.kafka_settings import KafkaLocation
+from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation
 from elanus.wal.mq.pulsar import PulsarBroker
 from elanus.wal.mq.pulsar_settings import pulsar_location
 from tests.support.services import Broker, free_port

@@ -17,8 +17,7 @@ from elanus.testing.conformance import wal_follower
 from elanus.testing.conformance.cases import case_name
 from elanus.testing.conformance.wal import CASES, PCHANNEL, Case, confirmed, entries, everything
 from elanus.wal.mq.client import UnsafeTopicError
-from elanus.wal.mq.kafka import KafkaBroker
-from elanus.wal.mq.kafka_settings import KafkaLocation
+from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation
 from elanus.wal.mq.log import BrokerLog
 from tests.wal.log_harness import BrokerHarness
 from tests.wal.log_world import live

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from elanus.wal.mq.kafka_settings import faults, new_topic
+from elanus.wal.mq.kafka import faults, new_topic
 
 
 @pytest.mark.parametrize(("brokers", "replicas", "copies"), [(1, 1, "1"), (2, 2, "2"), (3, 3, "2"), (9, 3, "2")])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from elanus.app.config.store_urls import StoreUrlError, kafka_location
-from elanus.wal.mq.kafka_settings import KafkaLocation
+from elanus.wal.mq.kafka import KafkaLocation
 
 
 def test_topics_of_a_url() -> None:

@@ -31,8 +31,7 @@ from elanus.meta.store import MetaStore
 from elanus.objects.remote import StoreRefusesError
 from elanus.objects.store import ObjectStore
 from elanus.wal.log import SharedLog
-from elanus.wal.mq.kafka import KafkaBroker
-from elanus.wal.mq.kafka_settings import KafkaLocation, client_options, is_prefix
+from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation, client_options, is_prefix
 from elanus.wal.mq.log import BrokerLog
 from elanus.wal.mq.pulsar import PulsarBroker
 from elanus.wal.mq.pulsar_settings import PULSAR_SCHEMES, PulsarLocation, client_properties, pulsar_location

@@ -16,8 +16,7 @@ from pymilvus import MilvusClient
 from elanus.app.config.settings import ClusterSettings, ServerSettings, Settings, SettingsError
 from elanus.app.distributed.run import proxy_count
 from elanus.app.prefork import launch
-from elanus.app.prefork.launch import process_count
-from elanus.app.prefork.reuse_port import shared_port
+from elanus.app.prefork.launch import process_count, shared_port
 from elanus.base.errors import InUseError
 from tests.support.servers import LocalServer, StartRefusedError
 

@@ -15,9 +15,8 @@ from msgspec.structs import replace
 import elanus
 from elanus.app.config.settings import Settings, SettingsError
 from elanus.app.distributed.process import Node
-from elanus.app.prefork.launch import process_count
+from elanus.app.prefork.launch import process_count, shared_port
 from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
-from elanus.app.prefork.reuse_port import shared_port
 from elanus.app.prefork.shared_metrics import Seat, seats
 from elanus.app.server.serve import (
     Companion,

@@ -2,29 +2,73 @@
 
 A killed primary is restarted together with its workers, which cannot run without it. A primary that exits by itself has
 reported why, and stops all processes.
+
+Linux distributes connections over all sockets that the same user has bound to a port with SO_REUSEPORT, so two servers
+could share a port by accident. The port is therefore first bound exclusively, and then held by sockets that never
+listen. This server's processes can join them, but another server cannot.
 """
 
 from __future__ import annotations
 
+import errno
 import os
+import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
 import msgspec
 
-from elanus.app.config.settings import Settings, SettingsError
+from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.embedded import runtime_folder
 from elanus.app.prefork.primary import Hosting, StoreOwner
 from elanus.app.prefork.process_pool import KeptProcess, ProcessKeeper
 from elanus.app.prefork.read_worker import ReadWorker
-from elanus.app.prefork.reuse_port import shared_port
 from elanus.app.server.serve import COMPLAINT, Companion, Running, forever, run_and_leave
 from elanus.app.server.standalone import Standalone
 from elanus.base.errors import StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.system import available_cores
+from elanus.wire.serving.addresses import taken
+
+
+@contextmanager
+def shared_port(server: ServerSettings) -> Iterator[int]:
+    """Reserve and yield the configured port (0: a free one) on all of the host's addresses. Raises InUseError."""
+    host, port = server.host.strip("[]"), server.port
+    with ExitStack() as stack:
+        try:
+            found = socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+            for family, address in dict.fromkeys((one[0], one[4]) for one in found):
+                try:
+                    alone = socket.create_server((address[0], port, *address[2:]), family=family)
+                except OSError as error:
+                    if error.errno == errno.EAFNOSUPPORT:
+                        continue  # This system has no IPv6.
+                    raise
+                with alone:
+                    port = alone.getsockname()[1]
+                    stack.enter_context(_kept(alone))
+        except OSError as error:
+            raise taken(f"{server.host}:{server.port}") from error
+        yield port
+
+
+def _kept(alone: socket.socket) -> socket.socket:
+    """Return a non-listening socket bound to the same port as the listening socket `alone`."""
+    alone.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    made = socket.socket(alone.family)
+    if alone.family == socket.AF_INET6:
+        made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+    # SO_REUSEADDR is needed for an earlier server's lingering connections, but left on it would admit other servers.
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    made.bind(alone.getsockname())
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+    return made
+
 
 CORES_MIN: Final = 4
 """With at least this many cores, the default is one process per two cores."""

@@ -151,7 +151,7 @@ def test_a_record_that_no_later_definition_names_was_not_committed() -> None:
     assert names_of(after([orphan, next_one], LastDefinition(number=5))) == {"done": 7}
     assert names_of(after([orphan], LastDefinition(number=5))) == {"refused": 7}, "nobody knows: either is right"
     missing = after([defined(9, 8, alias("c")), next_one], LastDefinition(number=5))
-    assert names_of(missing) == {"done": 7, "c": 7} and "definition 8" in missing.lost[0]
+    assert names_of(missing) == {"done": 7, "c": 7} and "DDL operation 8" in missing.lost[0]
 
 
 def test_what_only_some_shards_were_told_of_is_left_to_the_next_coordinator() -> None:

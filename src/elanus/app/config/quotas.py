@@ -1,4 +1,4 @@
-"""Quota settings."""
+"""The settings for rate limits and quotas, and their conversion to limits."""
 
 from __future__ import annotations
 

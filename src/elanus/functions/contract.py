@@ -12,15 +12,17 @@ from typing import Protocol
 import numpy as np
 
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.telemetry.events import QUIET, Events
 from elanus.functions.providers.models import Models
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 
 
 class Services:
-    """The runtime and the models that functions use. There is one instance per process."""
+    """The runtime, models and log that functions and analyzers use. There is one instance per process."""
 
-    def __init__(self, runtime: Runtime, models: Models | None = None) -> None:
+    def __init__(self, runtime: Runtime, models: Models | None = None, events: Events = QUIET) -> None:
+        self.events = events
         self.runtime = runtime
         self.models = models or Models(runtime)
 

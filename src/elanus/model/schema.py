@@ -16,6 +16,8 @@ DYNAMIC_FIELD_PROPERTY: Final = "dynamicfield.enabled"
 """The collection property that adds or removes the dynamic field."""
 CONSISTENCY_PROPERTY: Final = "consistency_level"
 """The property that changes a collection's consistency level. It is stored as the level, not as a property."""
+ANALYZER_FILES: Final = "analyzer_files"
+"""The type parameter in which the server stores the file resources of a field's analyzers. Clients never see it."""
 DEFAULT_DATABASE: Final = "default"
 DEFAULT_PARTITION: Final = "_default"
 
@@ -42,6 +44,11 @@ class FieldSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     is_function_output: bool = False
     type_params: dict[str, str] = {}
     element_nullable: bool = False
+
+    @property
+    def declared_type_params(self) -> dict[str, str]:
+        """The type parameters as the client declared them."""
+        return {key: value for key, value in self.type_params.items() if key != ANALYZER_FILES}
 
     @property
     def struct_name(self) -> str:

@@ -4,6 +4,7 @@
     transfer                                                                  marks an unfinished migration to here
     probe/<token>                                                             written and deleted at startup
     catalog/<intent id>-<token>.snapshot                                      catalog checkpoint after a DDL operation
+    file-resource/<hash of the name>.json                                     a registered file resource
     spill/<expiry: Unix ms>-<token>.result                                    a spilled result, or a multipart upload
     wal/<pchannel>/<term>/<sequence>                                          a slot of the object-store WAL
     wal/<pchannel>/<term>/head                                                marks that the term was opened
@@ -26,6 +27,7 @@ zero-padded. WAL slots have no token, because racing for the key is their fencin
 
 from __future__ import annotations
 
+import hashlib
 import re
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -38,6 +40,7 @@ CLUSTER: Final = "cluster"
 TRANSFER: Final = "transfer"
 CATALOG_PREFIX: Final = "catalog/"
 COLLECTIONS_PREFIX: Final = "collection/"
+FILE_RESOURCES_PREFIX: Final = "file-resource/"
 LOG_PREFIX: Final = "wal/"
 SPILL_PREFIX: Final = "spill/"
 
@@ -52,7 +55,7 @@ _SPILL: Final = re.compile(r"spill/(\d+)-[A-Za-z0-9_]+\.result")
 _SNAPSHOT: Final = re.compile(r"catalog/(\d+)-([A-Za-z0-9_]+)\.snapshot")
 
 
-_OWN: Final = frozenset((CLUSTER, TRANSFER, "probe", "catalog", "collection", "wal", "spill"))
+_OWN: Final = frozenset((CLUSTER, TRANSFER, "probe", "catalog", "collection", "wal", "spill", "file-resource"))
 """Top-level key components that are reserved for Elanus."""
 
 
@@ -104,6 +107,11 @@ def imported(name: str) -> str | None:
     """Return the key for the name of a user's import file, or None if the name is reserved or malformed."""
     key = name.lstrip("/")
     return key if (is_key(key) or is_foreign_key(key)) and key.partition("/")[0] not in _OWN else None
+
+
+def file_resource(name: str) -> str:
+    """Return the key under which a file resource is registered. It has no token: the first writer takes the name."""
+    return f"{FILE_RESOURCES_PREFIX}{hashlib.sha256(name.encode()).hexdigest()[:32]}.json"
 
 
 def probe(token: str) -> str:

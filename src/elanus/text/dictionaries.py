@@ -7,7 +7,8 @@ numbers words. If an optional library is missing, the error names it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
+from importlib.util import find_spec
 from itertools import pairwise
 from typing import Any, Final
 
@@ -26,8 +27,13 @@ from elanus.text.tokens import Rewritten, Tokens, joined, numbered
 
 _PARAGRAPH: Final = "\u2029"
 """Separates texts that are segmented together; no word spans it."""
-_JIEBA_OWN: Final = frozenset(("_default_", "_extend_default_"))
-"""Both names mean the library's built-in dictionary."""
+EXTENDED_DICTIONARY: Final = "_extend_default_"
+"""The default dictionary plus Traditional Chinese, which is segmented by its Simplified spelling."""
+_JIEBA_OWN: Final = frozenset(("_default_", EXTENDED_DICTIONARY))
+DICTIONARY_LINES: Final = "extra_dict_lines"
+"""The jieba option that holds the lines of its `extra_dict_file`: a word, then optionally a frequency and a tag."""
+_FREQUENCY_DIGITS_MAX: Final = 12
+LINDERA_MODES: Final = ("normal", "decompose")
 JIEBA_DICTIONARIES_MAX: Final = 8
 """The number of cached dictionaries; each takes about 50 MB."""
 _LINDERA_PACKAGES: Final = {
@@ -89,27 +95,52 @@ def jieba(parameters: Parameters) -> Tokenizer:
     if not isinstance(guesses, bool):
         raise AnalyzerError("jieba tokenizer hmm must be boolean")
     own = words(parameters.get("dict", ["_default_"]), "jieba tokenizer dict")
+    lines = words(parameters.get(DICTIONARY_LINES, []), "jieba tokenizer extra_dict_file")
+    entries = (*((word, None) for word in own), *map(_dictionary_entry, lines))
     library_mode = "search" if mode == "search" else "default"
+    # Without the library, a field that an earlier release created keeps the tokens it had.
+    simplifies = EXTENDED_DICTIONARY in own and find_spec("opencc") is not None
 
     def tokenize(texts: pa.Array) -> Tokens:
-        cut = _jieba(tuple(own)).tokenize
-        found = [cut(text, library_mode, guesses) for text in texts.to_pylist()]
+        cut = _jieba(entries, simplifies).tokenize
+        found = [cut(_simplified(text) if simplifies else text, library_mode, guesses) for text in texts.to_pylist()]
         spans = [(start, end) for of_text in found for _, start, end in of_text]
         return _of_characters(texts, [len(of_text) for of_text in found], _pairs(spans))
 
-    return Tokenizer(_in_blocks(tokenize), ("rjieba",))
+    return Tokenizer(_in_blocks(tokenize), ("rjieba", "opencc") if simplifies else ("rjieba",))
 
 
 @lru_cache(maxsize=JIEBA_DICTIONARIES_MAX)
-def _jieba(own: tuple[str, ...]) -> Any:
-    """Build a jieba dictionary of these words; `_default_` includes the built-in dictionary."""
+def _jieba(entries: tuple[tuple[str, int | None], ...], simplifies: bool) -> Any:
+    """Build a dictionary of words and frequencies. A word without a frequency gets one that keeps it whole."""
     rjieba = library("rjieba", "rjieba", "the tokenizer jieba")
-    is_default = not _JIEBA_OWN.isdisjoint(own)
+    is_default = any(word in _JIEBA_OWN for word, _ in entries)
     dictionary = rjieba.Jieba() if is_default else rjieba.Jieba.empty()
-    for word in own:
+    for word, frequency in entries:
         if word not in _JIEBA_OWN:
-            dictionary.add_word(word, None, None)
+            dictionary.add_word(_simplified(word) if simplifies else word, frequency, None)
     return dictionary
+
+
+def _dictionary_entry(line: str) -> tuple[str, int | None]:
+    """Parse one line of a jieba dictionary. Raises AnalyzerError if its frequency is not a number."""
+    word, *more = line.split() or [""]
+    if not word or (more and not (more[0].isdecimal() and len(more[0]) <= _FREQUENCY_DIGITS_MAX)):
+        raise AnalyzerError(f"jieba dictionary line {line[:80]!r} is not: word [frequency [tag]]")
+    return word, int(more[0]) if more else None
+
+
+def _simplified(text: str) -> str:
+    """Convert Traditional Chinese character by character, so that offsets stay valid for the original text."""
+    return text.translate(_simplified_characters())
+
+
+@cache
+def _simplified_characters() -> dict[int, str]:
+    convert = library("opencc", "opencc", f"the jieba dictionary {EXTENDED_DICTIONARY}").OpenCC("t2s").convert
+    codes = range(0x3400, 0xA000)
+    converted = convert("\n".join(map(chr, codes))).split("\n")
+    return {code: one for code, one in zip(codes, converted, strict=True) if len(one) == 1 and ord(one) != code}
 
 
 # --- Japanese and Korean --------------------------------------------------------------------------------------------
@@ -124,7 +155,8 @@ def lindera(parameters: Parameters) -> Tokenizer:
         raise AnalyzerError(f"unsupported lindera dict type: {kind}")
     package = _LINDERA_PACKAGES[kind]
     builder = library("lindera", package, f"the lindera dictionary {kind}").TokenizerBuilder()
-    builder.set_mode("normal")
+    decomposes = parameters.get("mode") == "decompose"
+    builder.set_mode("decompose" if decomposes else "normal")
     builder.set_dictionary(f"embedded://{kind}")
     filters = parameters.get("filter", [])
     if not isinstance(filters, list):
@@ -148,7 +180,7 @@ def lindera(parameters: Parameters) -> Tokenizer:
         places = [(token.position, token.position + 1) for of_text in found for token in of_text]
         return _of_bytes(texts, [len(of_text) for of_text in found], _pairs(spans), _pairs(places))
 
-    return Tokenizer(_in_blocks(tokenize), (package,))
+    return Tokenizer(_in_blocks(tokenize), (package, "mode==decompose") if decomposes else (package,))
 
 
 # --- any script -----------------------------------------------------------------------------------------------------

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from elanus.model.errors import BadParameterError
-from elanus.model.schema import CollectionSchema, FieldSchema
+from elanus.model.schema import ANALYZER_FILES, CollectionSchema, FieldSchema
 from elanus.model.types import DataType
-from elanus.text.analyzer import Analyzer, make_analyzer
+from elanus.text.analyzer import ANALYZERS_MAX, Analyzer, make_analyzer
 from elanus.text.errors import AnalyzerError
+from elanus.text.files import with_files
 from elanus.text.multi_analyzer import MultiAnalyzer, make_multi_analyzer
 
 
@@ -26,13 +29,23 @@ def is_matched(field: FieldSchema) -> bool:
 
 def field_analyzer(field: FieldSchema) -> Analyzer:
     """Return the field's analyzer, by default the standard one."""
-    return make_analyzer(field.type_params.get("analyzer_params"))
+    return _analyzer(field.type_params.get("analyzer_params", ""), field.type_params.get(ANALYZER_FILES, ""))
+
+
+@lru_cache(maxsize=ANALYZERS_MAX)
+def _analyzer(parameters: str, files: str) -> Analyzer:
+    return make_analyzer(with_files(parameters, files))
 
 
 def several_analyzers(field: FieldSchema) -> MultiAnalyzer | None:
     """Return the field's multi-analyzer, which another field selects from per row, or None."""
     parameters = field.type_params.get("multi_analyzer_params")
-    return None if parameters is None else make_multi_analyzer(parameters)
+    return None if parameters is None else _multi_analyzer(parameters, field.type_params.get(ANALYZER_FILES, ""))
+
+
+@lru_cache(maxsize=ANALYZERS_MAX)
+def _multi_analyzer(parameters: str, files: str) -> MultiAnalyzer:
+    return make_multi_analyzer(with_files(parameters, files, is_multi=True))
 
 
 def deciding_field(field: FieldSchema) -> str:
@@ -75,7 +88,7 @@ def _check_analyzer(field: FieldSchema, schema: CollectionSchema) -> None:
         raise BadParameterError(f"multi analyzer now only support for bm25, but now field {field.name} enable match")
     if "analyzer_params" in field.type_params:
         raise BadParameterError(f"field {field.name} analyzer params should be none if has multi analyzer params")
-    decider = make_multi_analyzer(several).by_field
+    decider = deciding_field(field)
     found = schema.field(decider)
     if found is None:
         raise BadParameterError(f"multi analyzer dependent field {decider} not exist in collection {schema.name}")

@@ -23,6 +23,7 @@ from elanus.wire.convert import (
     decode_data,
     encode,
     encode_data,
+    file_resources,
     imports,
     rbac,
     resource_groups,
@@ -434,6 +435,18 @@ _MAINTENANCE: Final = (
         lambda frontend, request: frontend.allocate_timestamp(), _of_reply(encode.timestamp),
     ),
     Call("RunAnalyzer", ANYBODY, Quota.NONE, run_analyzer.request, run_analyzer.analysis, run_analyzer.results),
+    Call(
+        "AddFileResource", needs("AddFileResource"), Quota.NONE, file_resources.added,
+        lambda frontend, request: frontend.add_file_resource(request), _done, mutates=True,
+    ),
+    Call(
+        "RemoveFileResource", needs("RemoveFileResource"), Quota.NONE, file_resources.removed,
+        lambda frontend, request: frontend.remove_file_resource(request), _done, mutates=True,
+    ),
+    Call(
+        "ListFileResources", needs("ListFileResources"), Quota.NONE, decode.nothing,
+        lambda frontend, request: frontend.list_file_resources(), _of_reply(file_resources.listed),
+    ),
     Call("GetVersion", ANYBODY, Quota.NONE, decode.nothing, handlers.nothing, _constant(encode.version)),
     Call(
         "CheckHealth", ANYBODY, Quota.NONE, decode.nothing,
@@ -545,9 +558,6 @@ _UNSERVED: Final = (
     ("ReplicateMessage", ANYBODY, Quota.NONE),
     ("UpdateReplicateConfiguration", needs("UpdateReplicateConfiguration"), Quota.NONE),
     ("GetReplicateConfiguration", needs("GetReplicateConfiguration"), Quota.NONE),
-    ("AddFileResource", needs("AddFileResource"), Quota.NONE),
-    ("RemoveFileResource", needs("RemoveFileResource"), Quota.NONE),
-    ("ListFileResources", needs("ListFileResources"), Quota.NONE),
 )
 """Unsupported calls of Milvus 2.6, as (name, privilege, quota)."""
 

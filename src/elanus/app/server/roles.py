@@ -115,7 +115,9 @@ class Roles:
             Callees.allowed = parse_origins(settings.tokenizers)
         except ValueError as error:
             raise SettingsError(f"a setting of models is wrong: {error}") from error
-        return Services(runtime, Models(runtime, allowance, settings.timeout_s, settings.calls_max))
+        return Services(
+            runtime, Models(runtime, allowance, settings.timeout_s, settings.calls_max), self.context.events
+        )
 
     def streaming(self, node_id: int) -> StreamingNode:
         """Create a streaming node, on which `connect` must still be called."""

@@ -23,6 +23,7 @@ from elanus.access.restore import PolicyChange
 from elanus.meta.integrity import FileDamage
 from elanus.model.channel import Position
 from elanus.model.columns import Batch, Column
+from elanus.model.file_resources import FileResource
 from elanus.model.index import IndexDefinition, Warmup
 from elanus.model.reads import Found, Hits, ShardRead, VectorQuery
 from elanus.model.requests import (
@@ -200,6 +201,17 @@ class Frontend(Definitions, Protocol):
 
     @reads
     async def describe_database(self, request: DatabaseRequest) -> DatabaseReply: ...
+
+    @repeatable
+    async def add_file_resource(self, request: FileResource) -> None: ...
+    @repeatable
+    async def remove_file_resource(self, request: FileResource) -> None: ...
+    @reads
+    async def list_file_resources(self) -> tuple[FileResource, ...]: ...
+    @reads
+    async def resolve_analyzer(self, parameters: str) -> str:
+        """Check `analyzer_params` and return them with the content of the file resources that they name."""
+        ...
 
     async def create_user(self, request: NewUserRequest) -> None: ...
     async def update_user(self, request: PasswordRequest) -> None:

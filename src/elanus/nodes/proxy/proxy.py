@@ -31,6 +31,7 @@ from elanus.nodes.proxy.ddl.access import AccessCalls
 from elanus.nodes.proxy.ddl.aliases import AliasDdl
 from elanus.nodes.proxy.ddl.collections import CollectionDdl
 from elanus.nodes.proxy.ddl.databases import DatabaseDdl
+from elanus.nodes.proxy.ddl.file_resources import FileResources
 from elanus.nodes.proxy.ddl.imports import ImportCalls
 from elanus.nodes.proxy.ddl.indexes import IndexDdl
 from elanus.nodes.proxy.ddl.partitions import PartitionDdl
@@ -75,10 +76,12 @@ class Proxy(Frontend, ProxyCache):
         ids, reader = IdSource(coordinator), Reader(runtime, routes)
         flusher = Flushes(runtime.clock, coordinator, routes)
         self._writer = Writer(runtime, routes, ids, reader)
+        self._file_resources = FileResources(runtime, services.events)
         parts = (
+            self._file_resources,
             self._admission,
             DatabaseDdl(coordinator),
-            CollectionDdl(coordinator, cache, services, flusher),
+            CollectionDdl(coordinator, cache, services, flusher, self._file_resources),
             PartitionDdl(coordinator, cache),
             AliasDdl(coordinator),
             IndexDdl(coordinator, cache),
@@ -95,7 +98,8 @@ class Proxy(Frontend, ProxyCache):
         bind_calls(self, Frontend, parts)
 
     def offer_files(self, objects: ObjectStore) -> None:
-        """Enable the backup API on this object store."""
+        """Enable the backup API and file resources on this object store."""
+        self._file_resources.objects = objects
         self.files = StoredFiles(self._runtime, self._coordinator, objects)
 
     async def invalidate(self, collection_id: int) -> None:

@@ -94,7 +94,8 @@ async def analysis(frontend: Frontend, asked: AnalyzeRequest) -> Analysis:
     if not asked.texts:
         return found
     if not asked.collection:
-        return await Analysis(asked.texts, (make_analyzer(asked.parameters),) * len(asked.texts)).awaited()
+        analyzer = make_analyzer(await frontend.resolve_analyzer(asked.parameters))
+        return await Analysis(asked.texts, (analyzer,) * len(asked.texts)).awaited()
     if asked.parameters:
         raise RequestError("run analyzer can't use analyzer params and (collection,field) in same time")
     if not asked.field:

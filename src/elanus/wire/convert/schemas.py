@@ -215,7 +215,7 @@ def fill_field_schema(target: Any, field: FieldSchema) -> None:
     target.is_partition_key = field.is_partition_key
     target.is_clustering_key = field.is_clustering_key
     target.is_function_output = field.is_function_output
-    set_pairs(target.type_params, field.type_params)
+    set_pairs(target.type_params, field.declared_type_params)
     if field.element_nullable:
         target.element_nullable = True
     if field.default is not None:

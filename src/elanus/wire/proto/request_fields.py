@@ -119,6 +119,8 @@ _READ: Final[Mapping[str, str]] = {
     **_each("GetRestoreSnapshotStateRequest GetExportSnapshotStateRequest", "job_id"),
     "ExportSnapshotRequest": f"{_COLLECTION} name target_s3_path",
     "RestoreExternalSnapshotRequest": "db_name target_collection_name snapshot_metadata_uri",
+    "AddFileResourceRequest": "name path",
+    "RemoveFileResourceRequest": "name",
     "RunAnalyzerRequest": f"{_COLLECTION} analyzer_params placeholder with_detail with_hash field_name analyzer_names",
     # resource groups
     "CreateResourceGroupRequest": "resource_group config",

@@ -254,7 +254,10 @@ def _search(
 ) -> SearchRequest:
     """Build one search request, without the options that a hybrid search sets for all sub-searches."""
     queries, kind = _queries(schema, body.anns_field, body.data)
-    params = _search_params(body.search_params, body.params)
+    if isinstance(body, b.SubSearchBody):  # Its `params` are what a plain search calls `searchParams`.
+        params = _search_params(body.params | body.search_params, {})
+    else:
+        params = _search_params(body.search_params, body.params)
     params |= {"topk": str(body.limit), "offset": str(body.offset), "anns_field": body.anns_field}
     if isinstance(body, b.SubSearchBody):
         if body.metric_type:

@@ -220,7 +220,7 @@ def field_object(field: FieldSchema) -> dict[str, Any]:
         "description": field.description,
     }
     if field.type_params:
-        shown["params"] = pairs(field.type_params)
+        shown["params"] = pairs(field.declared_type_params)
     if field.default is not None:
         shown["defaultValue"] = {"Data": {_default_member(field.data_type): field.default}}
     if field.element_type is not DataType.NONE:

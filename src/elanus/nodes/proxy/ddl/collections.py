@@ -27,11 +27,12 @@ from elanus.model.requests import (
     RenameCollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
-from elanus.model.schema_changes import AddFunctionField, ChangeSchemaRequest
+from elanus.model.schema_changes import AddFunctionField, AddIndexedField, ChangeSchemaRequest
 from elanus.nodes.protocols.contracts import Coordinator, denials
 from elanus.nodes.proxy.admission import is_denied
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.creation import checked_creation
+from elanus.nodes.proxy.ddl.file_resources import FileResources
 from elanus.nodes.proxy.ddl.indexes import checked_change
 from elanus.nodes.proxy.ddl.isolation import check_isolation_change
 from elanus.nodes.proxy.ddl.names import (
@@ -54,7 +55,15 @@ from elanus.rows.time_and_geometry import DEFAULT_TIMEZONE, TIMEZONE_PROPERTY, w
 class CollectionDdl:
     """Creates, describes, alters and drops collections."""
 
-    def __init__(self, coordinator: Coordinator, cache: CollectionCache, services: Services, flusher: Flushes) -> None:
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        cache: CollectionCache,
+        services: Services,
+        flusher: Flushes,
+        files: FileResources,
+    ) -> None:
+        self._files = files
         self._coordinator = coordinator
         self._cache = cache
         self._services = services
@@ -65,6 +74,8 @@ class CollectionDdl:
         if is_denied(Quota.COLLECTION, denials(properties)):
             raise DeniedError
         zone = properties.get(TIMEZONE_PROPERTY, DEFAULT_TIMEZONE)
+        fields = tuple([await self._files.resolved_field(field) for field in request.schema.fields])
+        request = msgspec.structs.replace(request, schema=msgspec.structs.replace(request.schema, fields=fields))
         checked = checked_creation(request, zone)
         await SchemaFunctions(checked.schema, self._services).try_out()
         await self._coordinator.create_collection(located(checked))
@@ -114,7 +125,7 @@ class CollectionDdl:
     async def add_field(self, request: AddFieldRequest) -> None:
         check_collection(request)
         entry = await self._cache.get(request)
-        field = checked_added_field(entry.schema, request.field, entry.timezone)
+        field = checked_added_field(entry.schema, await self._files.resolved_field(request.field), entry.timezone)
         await self._coordinator.add_field(located(msgspec.structs.replace(request, field=field)))
 
     async def change_function(self, request: ChangeFunctionRequest) -> None:
@@ -130,6 +141,11 @@ class CollectionDdl:
     async def change_schema(self, request: ChangeSchemaRequest) -> None:
         check_collection(request)
         entry = await self._cache.fetch(request)
+        if isinstance(request.change, AddIndexedField):
+            change = msgspec.structs.replace(
+                request.change, field=await self._files.resolved_field(request.change.field)
+            )
+            request = msgspec.structs.replace(request, change=change)
         checked = checked_change(entry, request)
         schema = changed_schema(entry.schema, checked.change, entry.view.description.properties)
         comes = isinstance(checked.change, AddFunctionField)

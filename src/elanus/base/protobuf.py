@@ -1,4 +1,4 @@
-"""A minimal protobuf encoder and decoder for the few messages of third-party services.
+"""Protobuf varints, and a minimal encoder and decoder for the few messages of third-party services.
 
 Integer fields are varints; strings and messages are length-prefixed. Build a message by concatenating the results of
 `integer` and `chunk`. `fields` splits a received message into lists of values by field number. Unknown fields are
@@ -14,46 +14,52 @@ from elanus.base.errors import CorruptedError
 
 _VARINT, _FIXED64, _CHUNK, _FIXED32 = 0, 1, 2, 5
 _WORD: Final = (1 << 64) - 1
-_SHORT: Final = tuple(bytes([value]) for value in range(0x80))
+VARINT_BYTES_MAX: Final = 10
+_ONE_BYTE: Final = tuple(bytes([value]) for value in range(0x80))
 
 Fields = dict[int, list[int | bytes]]
 
 
-def _varint(value: int) -> bytes:
-    if 0 <= value < 0x80:  # the common case
-        return _SHORT[value]
+class UnusualError(ValueError):
+    """The bytes are not canonical protobuf, or not protobuf at all."""
+
+
+def varint(value: int) -> bytes:
+    """Encode a varint. Negative numbers use 64-bit two's complement."""
+    if 0 <= value < 0x80:
+        return _ONE_BYTE[value]
+    if 0 <= value < 0x4000:
+        return bytes((value & 0x7F | 0x80, value >> 7))
     value &= _WORD
     out = bytearray()
-    while value > 0x7F:
+    while value >= 0x80:
         out.append(value & 0x7F | 0x80)
         value >>= 7
     out.append(value)
     return bytes(out)
 
 
+def read_varint(data: bytes, position: int, stop: int) -> tuple[int, int]:
+    """Return the varint at `position` and the position after it. Raises UnusualError if it is cut off or too long."""
+    value = shift = 0
+    while position < stop and shift < 7 * VARINT_BYTES_MAX:
+        byte = data[position]
+        position += 1
+        value |= (byte & 0x7F) << shift
+        if byte < 0x80:
+            return value & _WORD, position
+        shift += 7
+    raise UnusualError("a varint is cut off or too long")
+
+
 def integer(number: int, value: int) -> bytes:
     """Encode an integer, boolean or enum field. Zero is written too, as members of a `oneof` require."""
-    return _varint(number << 3 | _VARINT) + _varint(value)
+    return varint(number << 3 | _VARINT) + varint(value)
 
 
 def chunk(number: int, value: bytes) -> bytes:
     """Encode a bytes, string or message field."""
-    return _varint(number << 3 | _CHUNK) + _varint(len(value)) + value
-
-
-def _read_varint(data: bytes, place: int) -> tuple[int, int]:
-    value = data[place]
-    place += 1
-    if value < 0x80:
-        return value, place
-    value, shift = value & 0x7F, 7
-    while True:
-        byte = data[place]
-        place += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value & _WORD, place
-        shift += 7
+    return varint(number << 3 | _CHUNK) + varint(len(value)) + value
 
 
 def fields(data: bytes) -> Fields:
@@ -63,26 +69,26 @@ def fields(data: bytes) -> Fields:
     value: int | bytes
     try:
         while place < end:
-            tag, place = _read_varint(data, place)
+            tag, place = read_varint(data, place, end)
             kind = tag & 7
             if kind == _CHUNK:
-                length, place = _read_varint(data, place)
+                length, place = read_varint(data, place, end)
                 start, place = place, place + length
                 if place > end:
-                    raise IndexError
+                    raise UnusualError
                 value = data[start:place]
             elif kind == _VARINT:
-                value, place = _read_varint(data, place)
+                value, place = read_varint(data, place, end)
             elif kind in (_FIXED64, _FIXED32):
                 place += 8 if kind == _FIXED64 else 4
                 continue
             else:
-                raise IndexError
+                raise UnusualError
             if tag >> 3 in found:
                 found[tag >> 3].append(value)
             else:
                 found[tag >> 3] = [value]
-    except IndexError:
+    except UnusualError:
         raise CorruptedError("the bytes are not a valid protocol buffer message") from None
     return found
 

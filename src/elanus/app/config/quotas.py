@@ -1,4 +1,4 @@
-"""The settings for rate limits and quotas, and their conversion to limits."""
+"""The settings of rate limits and disk quotas."""
 
 from __future__ import annotations
 

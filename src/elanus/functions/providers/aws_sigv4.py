@@ -1,4 +1,8 @@
-"""AWS Signature Version 4, which proves possession of the secret key with a chain of HMACs over the request."""
+"""AWS Signature Version 4, which proves possession of the secret key with a chain of HMACs over the request.
+
+botocore is not used: its signer reads the system clock and not the injected one, and it would add a large dependency
+for one kind of request, a POST of JSON without a query.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ They need neither torch nor a tokenizer library, and a sentence takes on the ord
 six-layer BERT (Devlin et al. 2018). A sentence embedding is the normalized mean of its token vectors (Reimers and
 Gurevych 2019); a (query, text) pair is scored from its first token. Tokenization is WordPiece (Schuster and Nakajima
 2012), longest match first.
+
+sentence-transformers is not used because it installs torch, and ONNX Runtime because it needs a second, converted copy
+of the weights and a tokenizer library. A user who has either can plug it in as a local model.
 """
 
 from __future__ import annotations

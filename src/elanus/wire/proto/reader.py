@@ -13,18 +13,16 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.protobuf import VARINT_BYTES_MAX, read_varint
+from elanus.base.protobuf import UnusualError as UnusualError
+
 VARINT: Final = 0
 FIXED64: Final = 1
 DELIMITED: Final = 2
 FIXED32: Final = 5
 ENTRIES_MAX: Final = 4096
 """Limit on the fields of one message that are walked in Python. More raise `UnusualError`."""
-_VARINT_BYTES_MAX: Final = 10
 _FIXED_BYTES: Final = {FIXED64: 8, FIXED32: 4}
-
-
-class UnusualError(ValueError):
-    """The bytes are not canonical protobuf, or not protobuf at all."""
 
 
 class Entry(NamedTuple):
@@ -52,13 +50,13 @@ def first(data: bytes, start: int, stop: int, number: int | None) -> list[Entry]
     position = start
     while position < stop:
         begin = position
-        tag, position = _varint(data, position, stop)
+        tag, position = read_varint(data, position, stop)
         wire_type = tag & 7
         if wire_type == DELIMITED:
-            length, value = _varint(data, position, stop)
+            length, value = read_varint(data, position, stop)
             position = value + length
         elif wire_type == VARINT:
-            value, position = _varint(data, position, stop)
+            value, position = read_varint(data, position, stop)
         elif wire_type in _FIXED_BYTES:
             value = position
             position += _FIXED_BYTES[wire_type]
@@ -80,7 +78,7 @@ def place(data: bytes, start: int, stop: int, number: int) -> tuple[int, int]:
         tag = data[position]
         if tag >= 0x80 or tag & 7 not in (VARINT, DELIMITED):
             break
-        size, value = _varint(data, position + 1, stop)
+        size, value = read_varint(data, position + 1, stop)
         position = value if tag & 7 == VARINT else value + size
         if tag == wanted and position <= stop:
             return value, position
@@ -130,7 +128,7 @@ def varints(data: bytes, start: int, stop: int) -> npt.NDArray[np.int64]:
         return raw.astype(np.int64)
     lengths = np.diff(ends, prepend=-1)
     longest = int(lengths.max())
-    if longest > _VARINT_BYTES_MAX:
+    if longest > VARINT_BYTES_MAX:
         raise UnusualError("a varint is too long")
     starts = ends - lengths + 1
     groups = raw & 0x7F
@@ -139,17 +137,3 @@ def varints(data: bytes, start: int, stop: int) -> npt.NDArray[np.int64]:
         rows = np.flatnonzero(lengths > index)
         values[rows] |= groups[starts[rows] + index].astype(np.uint64) << np.uint64(7 * index)
     return values.view(np.int64)
-
-
-def _varint(data: bytes, position: int, stop: int) -> tuple[int, int]:
-    value = shift = 0
-    while position < stop:
-        byte = data[position]
-        position += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value & 0xFFFF_FFFF_FFFF_FFFF, position
-        shift += 7
-        if shift >= 7 * _VARINT_BYTES_MAX:
-            break
-    raise UnusualError("a varint is cut off or too long")

@@ -13,11 +13,11 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
+from elanus.base.protobuf import varint as varint
 from elanus.wire.proto.messages import messages
 
 _VARINT: Final = 0
 _DELIMITED: Final = 2
-_ONE_BYTE: Final = tuple(bytes((value,)) for value in range(0x80))
 _FEW: Final = 8
 """Up to this many numbers, encoding them one by one is fastest."""
 _SOME: Final = 32
@@ -38,21 +38,6 @@ RowPart: TypeAlias = bytes | tuple[npt.NDArray[np.uint8], Lengths | int]
 """One part of every row: constant bytes, or per-row bytes with their lengths (one int if all are equal)."""
 Part: TypeAlias = bytes | memoryview
 """A piece of a message. A memoryview must have single-byte items, so that `len` is its size."""
-
-
-def varint(value: int) -> bytes:
-    """Encode a varint. Negative numbers use 64-bit two's complement."""
-    if 0 <= value < 0x80:
-        return _ONE_BYTE[value]
-    if 0 <= value < 0x4000:
-        return bytes((value & 0x7F | 0x80, value >> 7))
-    value &= 0xFFFF_FFFF_FFFF_FFFF
-    out = bytearray()
-    while value >= 0x80:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
 
 
 @cache

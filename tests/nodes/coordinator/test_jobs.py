@@ -348,7 +348,7 @@ def test_a_segment_too_large_to_be_rewritten_goes_in_parts(composed: Any) -> Non
         assert len(await _segments(client)) == 4
         assert await client.count() == 2 * ROWS
 
-    composed(scenario, parts=PoorRoles)
+    composed(scenario, parts=PoorRoles, retention_ms=0)
 
 
 class FullNode(DataNode):
@@ -377,7 +377,7 @@ def test_what_never_fits_is_tried_now_and_then(composed: Any) -> None:
         assert isinstance(node, FullNode)
         assert 10 <= node.merge_count <= 20
 
-    composed(scenario, parts=FullRoles)
+    composed(scenario, parts=FullRoles, retention_ms=0)
 
 
 @pytest.mark.slow

@@ -68,6 +68,7 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
 )
 from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
+from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
 from elanus.nodes.coordinator.jobs.task_slots import Workers
 from elanus.nodes.coordinator.metadata.catalog import Catalog
 from elanus.nodes.crash_journal import JobCrashedError
@@ -159,6 +160,7 @@ class Background:
         """When a collection next has space to reclaim, and the task that marks it then."""
         self._loop = Loop(context.runtime, "background work", self._begin_looks, Pace(), context.events)
         self._compactions = Compactions(limits.segment_bytes_max)
+        self._settled = SettledShards()
         self._failures: dict[tuple[int, int], str] = {}
 
     def start(self, quarantine: Quarantine) -> None:
@@ -192,6 +194,7 @@ class Background:
             collection = self._existing(collection_id)
             if collection is None:
                 self._compactions.forget(collection_id)
+                self._settled.forget(collection_id)
                 self._cancel_timer(collection_id)
                 return
             if self._quarantine.reason(collection_id):
@@ -236,8 +239,12 @@ class Background:
             return False
         manifest = state.manifest
         await self._drop_files(collection, manifest)
-        replaced, merges_wait = self._begin_merges(collection, manifest, calm)
-        builds_wait = await self._begin_builds(collection, without_segments(manifest, replaced))
+        changed = self._settled.unsettled(collection, manifest)
+        replaced, merges_wait = self._begin_merges(collection, changed, calm)
+        builds_wait = await self._begin_builds(collection, without_segments(changed, replaced))
+        is_busy = collection.collection_id in self._tasks or self._compactions.is_waiting(collection.collection_id)
+        if not (is_busy or merges_wait or builds_wait):
+            self._settled.remember(collection, manifest)
         return merges_wait or builds_wait
 
     def _begin_merges(self, collection: Collection, manifest: Manifest, calm: bool) -> tuple[Set[int], bool]:
@@ -342,6 +349,7 @@ class Background:
     async def _mark_at(self, collection_id: int, due_s: float) -> None:
         await self._runtime.clock.sleep(max(0.0, due_s - self._runtime.clock.monotonic_s()))
         del self._timers[collection_id]
+        self._settled.forget(collection_id)
         self.mark(collection_id)
 
     def _cancel_timer(self, collection_id: int) -> None:
@@ -605,6 +613,7 @@ class Background:
             )
         if merges:
             self._compactions.add(collection.collection_id, compaction_id, merges, clusters=key is not None)
+            self._settled.forget(collection.collection_id)
             self.mark(collection.collection_id)
         return len(merges)
 

@@ -46,11 +46,11 @@ def test_answers_above_the_limit_are_refused_before_they_are_built():
         client = Client(world, fields=(*FIELDS, TEXT))
         await client.create()
         await client.insert([row(0, text="a" * 60_000), *rows(range(1, 800))])
+        assert len((await search(client, [[9, 0]] * 300, 1, "text")).keys) == 300
         with allocating_at_most(16 * MIB):
             await refused(search(client, [[0, 0]] * 16_384, 800), RequestError, "the limit for this request is 256")
         # The average value is short, but every query hits the long one.
         await refused(search(client, [[0, 0]] * 5000, 1, "text"), RequestError, "the limit for this request is 256")
-        assert len((await search(client, [[9, 0]] * 300, 1, "text")).keys) == 300
 
     run(scenario)
 

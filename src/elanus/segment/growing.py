@@ -29,6 +29,7 @@ from elanus.segment.interim_index import InterimHeads
 from elanus.segment.pk_index import Key, KeyBound, KeyRuns
 from elanus.segment.reader import Visibility, filled_in, visible_rows
 from elanus.segment.vector_columns import searchable
+from elanus.segment.virtual_columns import VirtualColumn, is_large_virtual
 
 PREFIX_MASKS_MAX: Final = 64
 PREFIX_MASK_BYTES_MAX: Final = 16 * MIB
@@ -57,6 +58,8 @@ class GrowingSegment:
         self._columns: dict[int, GrowingColumn] = {}
         self._fields: dict[int, FieldSchema] = {}
         """The field of every column, including dropped fields that a read in flight may still need."""
+        self._virtual: dict[int, VirtualColumn] = {}
+        """The fields for which no row has brought a value."""
         self._timestamps = GrowingArray(np.empty(0, np.uint64))
         self._deleted_at = GrowingArray(np.empty(0, np.uint64))
         self._partitions = GrowingArray(np.empty(0, np.int64))
@@ -83,6 +86,15 @@ class GrowingSegment:
                 values = np.asarray(batch.columns[field_id].values)
                 self._staged_squares[field_id] = (values, squared_norms(as_float32(values)))
 
+    def can_take(self, batch: Batch) -> bool:
+        """Return whether appending the batch would not fill in a large virtual column."""
+        return not self._virtual or self.large_virtual_ids.isdisjoint(batch.columns)
+
+    @property
+    def large_virtual_ids(self) -> frozenset[int]:
+        """The fields whose columns are virtual and too large to be filled in."""
+        return frozenset(field_id for field_id, column in self._virtual.items() if is_large_virtual(column))
+
     def append(self, batch: Batch, partition_ids: Rows, timestamp: int, position: Position) -> None:
         """Add the rows of one record. Fields the batch lacks (older schema) get their default or null."""
         if self.row_count == 0:
@@ -108,7 +120,11 @@ class GrowingSegment:
         if stop == start:
             return part
         for field in self.schema.fields:
-            part._add_column(field, self.column(field.field_id, stop).slice(start, stop), 0)
+            column = self.column(field.field_id, stop)
+            if isinstance(column, VirtualColumn):
+                part._add_column(field, VirtualColumn(column.one, stop - start), 0)
+            else:
+                part._add_column(field, column.slice(start, stop), 0)
         timestamps, deleted_at = self.timestamps(stop)[start:], self.deleted_at(stop)[start:]
         part._timestamps.extend(timestamps)
         part._deleted_at.extend(deleted_at)
@@ -132,9 +148,14 @@ class GrowingSegment:
                     self._add_column(field, column, 0)
 
     def _add_column(self, field: FieldSchema, column: Column, rows_before: int) -> None:
+        self._fields.setdefault(field.field_id, field)
         if field.field_id not in self._columns:
+            if isinstance(column, VirtualColumn):
+                self._virtual[field.field_id] = VirtualColumn(column.one, rows_before + len(column))
+                return
             self._columns[field.field_id] = GrowingColumn(column)
-            self._fields[field.field_id] = field
+            if (earlier := self._virtual.pop(field.field_id, None)) is not None:
+                self._add_column(field, earlier, 0)
         self._columns[field.field_id].extend(column, rows_before)
         if field.data_type in DENSE_TYPES:
             self._add_squares(field, column)
@@ -166,7 +187,14 @@ class GrowingSegment:
 
     def column(self, field_id: int, row_count: int) -> Column:
         """Return the first `row_count` rows of a field."""
-        return self._columns[field_id].view(row_count)
+        virtual = self._virtual.get(field_id)
+        if virtual is None:
+            return self._columns[field_id].view(row_count)
+        return virtual if len(virtual) == row_count else VirtualColumn(virtual.one, row_count)
+
+    def is_virtual(self, field_id: int) -> bool:
+        """Return whether no row has brought a value for the field."""
+        return field_id in self._virtual
 
     def vectors(self, field_id: int, row_count: int) -> Vectors | ScoredVectors:
         """Return the first rows of a vector field in searchable form, cached until rows are added."""

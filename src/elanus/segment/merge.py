@@ -31,6 +31,7 @@ from elanus.segment.growing import GrowingReader
 from elanus.segment.pk_index import sort_order
 from elanus.segment.sealed import SealedSegment
 from elanus.segment.stacked_vectors import Run, runs_of, stacked
+from elanus.segment.virtual_columns import VirtualColumn
 
 
 class _Part(NamedTuple):
@@ -79,9 +80,19 @@ def dealt_out(values: Values, count: int) -> list[Rows]:
 
 
 def _taken(columns: Sequence[Column], rows: Rows, runs: Sequence[Run] | None) -> Column:
+    if isinstance(columns[0], VirtualColumn) and all(isinstance(column, VirtualColumn) for column in columns):
+        return VirtualColumn(columns[0].one, len(rows)).unless_small()
     if any(isinstance(column, PlacedTexts) for column in columns):
         return joined(columns).placed(rows)
     return take_across(columns, rows) if runs is None else stacked(columns, runs)
+
+
+def mergeable(parts: Sequence[GrowingReader]) -> list[list[GrowingReader]]:
+    """Group growing segments so that merging a group fills in no large virtual column."""
+    groups: dict[frozenset[int], list[GrowingReader]] = {}
+    for part in parts:
+        groups.setdefault(part.segment.large_virtual_ids, []).append(part)
+    return list(groups.values())
 
 
 def sealed_rows(

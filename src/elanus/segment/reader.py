@@ -20,6 +20,7 @@ from elanus.model.types import DataType
 from elanus.rows.structs import counting_part
 from elanus.segment.deletes import Timestamps
 from elanus.segment.pk_index import Key, KeyBound
+from elanus.segment.virtual_columns import VirtualColumn
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +113,7 @@ def filled_in(
     """Return the column for rows written before the field existed. `column_of` returns their stored columns."""
     like = counting_part(schema, field)
     if like is None:
-        return missing_column(field, row_count)
+        return VirtualColumn(missing_column(field, 1), row_count)
     return all_null(field, like, column_of(like.field_id) or missing_column(like, row_count))
 
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import product
 
 import msgspec
 import numpy as np
@@ -43,7 +44,7 @@ from elanus.objects.store import ObjectStore
 from elanus.segment.deletes import Deletes, concatenate_deletes, encode_deletes
 from elanus.segment.formats.storage import SegmentPlace, write_segment
 from elanus.segment.growing import GrowingReader
-from elanus.segment.merge import sealed_rows
+from elanus.segment.merge import mergeable, sealed_rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,9 +187,9 @@ class Flusher:
             - shard.dropped_partitions
         )
         entries = []
-        for partition_id in partition_ids:
+        for partition_id, readers in product(partition_ids, mergeable(work.readers)):
             data = await self._storage.runtime.compute.run_background(
-                sealed_rows, work.readers, partition_id, work.schema, work.timestamp, work.purge_before
+                sealed_rows, readers, partition_id, work.schema, work.timestamp, work.purge_before
             )
             if data is None:
                 continue

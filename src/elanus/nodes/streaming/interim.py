@@ -37,7 +37,7 @@ class InterimBuilds:
         if not self._enabled:
             return
         metric = Metric(vector.metric)
-        for reader in readers:
+        for reader in _with_vectors(readers, vector):
             vectors, heads = reader.vectors(vector.field_id), reader.segment.interim
             if heads.begin(vector.field_id, vectors, metric):
                 is_first = heads.index(vector.field_id, vectors) is None
@@ -51,7 +51,10 @@ class InterimBuilds:
         if not self._enabled:
             return False
         metric, field_id = Metric(vector.metric), vector.field_id
-        return any(reader.segment.interim.wants(field_id, reader.vectors(field_id), metric) for reader in readers)
+        return any(
+            reader.segment.interim.wants(field_id, reader.vectors(field_id), metric)
+            for reader in _with_vectors(readers, vector)
+        )
 
     async def _build(self, heads: InterimHeads, vectors: Vectors | ScoredVectors, vector: VectorQuery) -> None:
         """Build an interim index. If the thread pool is full, a later search tries again."""
@@ -67,3 +70,8 @@ class InterimBuilds:
             return
         heads.end(vector.field_id, head)
         self._events.info("index.interim_built", field=vector.field_id, rows=len(vectors), used=head is not None)
+
+
+def _with_vectors(readers: Sequence[GrowingReader], vector: VectorQuery) -> list[GrowingReader]:
+    """Return the readers of segments in which the searched field is not virtual."""
+    return [reader for reader in readers if not reader.segment.is_virtual(vector.field_id)]

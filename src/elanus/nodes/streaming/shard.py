@@ -159,6 +159,8 @@ class Shard:
                 kept = np.flatnonzero(~np.isin(partition_ids, list(self.dropped_partitions)))
                 rows, partition_ids = rows.take(kept), partition_ids[kept]
             if rows.row_count:
+                if not self.active.can_take(rows):
+                    self.freeze()
                 self.active.append(rows, partition_ids, record.timestamp, position)
         self._moved_to(position, record.timestamp)
         self._account()

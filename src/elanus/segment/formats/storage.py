@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
+import msgspec
 import numpy as np
 
 from elanus.base.chunked_numpy import copied
@@ -37,6 +38,7 @@ from elanus.segment.formats.open_files import HeldFile, Unread, VectorFile
 from elanus.segment.formats.text_files import PlacedTexts, Texts, arranged, texts_of
 from elanus.segment.min_max_stats import value_ranges, vector_regions
 from elanus.segment.sealed import SealedSegment
+from elanus.segment.virtual_columns import is_large_virtual
 
 LARGE_FIELD_SHARE: Final = 0.05
 """A field is large if it takes this share of a segment's decoded size."""
@@ -61,6 +63,7 @@ async def write_segment(
 ) -> SegmentEntry:
     """Encode the rows off the event loop, store the files, and return the segment's manifest entry."""
     folder = paths.segment_folder(place.collection_id, place.vchannel, place.segment_id, place.token)
+    data, schema = _without_virtual(data, schema)
     data, texts = await _with_texts_apart(runtime, objects, data, schema, folder)
     files = await runtime.compute.run_background(encode_segment, data, schema)
     ranges, regions = await runtime.compute.run_background(
@@ -96,6 +99,15 @@ async def write_segment(
             if field_id not in (*vectors, *texts, schema.primary.field_id) and column.nbytes > large_bytes
         ),
     )
+
+
+def _without_virtual(data: SegmentData, schema: CollectionSchema) -> tuple[SegmentData, CollectionSchema]:
+    """Leave out the large virtual columns, which a reader of the files derives from the schema."""
+    columns = {field_id: column for field_id, column in data.batch.columns.items() if not is_large_virtual(column)}
+    if len(columns) == len(data.batch.columns):
+        return data, schema
+    fields = tuple(field for field in schema.fields if field.field_id in columns)
+    return replace(data, batch=Batch(data.batch.row_count, columns)), msgspec.structs.replace(schema, fields=fields)
 
 
 async def _with_texts_apart(

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
 import msgspec
@@ -27,6 +27,7 @@ from elanus.model.schema import CollectionSchema
 from elanus.model.segment import DeleteFile, FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.timestamp import TIMESTAMP_MAX, compose, physical_ms
 from elanus.model.ttl import Expiry
+from elanus.segment.virtual_columns import LARGE_BYTES
 
 INDEX_ROWS_MIN: Final = 1024
 """Smaller segments are searched by brute force, and their index is reported as finished."""
@@ -64,9 +65,10 @@ def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple
     Segments with a size cap merge only with others of the same cap. Clustered segments are never merged.
     """
     plans: list[tuple[SegmentEntry, ...]] = []
-    kinds: defaultdict[tuple[int, int], list[SegmentEntry]] = defaultdict(list)
+    kinds: defaultdict[tuple[int, int, tuple[int, ...]], list[SegmentEntry]] = defaultdict(list)
+    widths = _vector_widths(manifest)
     for entry in manifest.segments:
-        kinds[entry.partition_id, entry.bytes_max].append(entry)
+        kinds[entry.partition_id, entry.bytes_max, _large_virtual_ids(entry, widths)].append(entry)
     for _, entries in sorted(kinds.items()):
         mixed = [entry for entry in entries if not entry.clustered_by]
         groups = [group for group in _alike(mixed, policy) if len(group) >= policy.merge_count_min]
@@ -83,7 +85,8 @@ def merged_soon(manifest: Manifest, merging: Iterable[Set[int]], policy: Compact
     for number, inputs in enumerate(merging, 1):
         if gone := [waiting.pop(segment_id) for segment_id in sorted(inputs) if segment_id in waiting]:
             whole = FileRef("", sum(entry.size_bytes for entry in gone), 0)
-            outputs.append(msgspec.structs.replace(gone[0], segment_id=-number, scalars=whole, vectors={}, texts={}))
+            empty = dict.fromkeys(gone[0].vectors, FileRef("", 0, 0))
+            outputs.append(msgspec.structs.replace(gone[0], segment_id=-number, scalars=whole, vectors=empty, texts={}))
     segments = [*waiting.values(), *outputs]
     plans = plan_compactions(msgspec.structs.replace(manifest, segments=tuple(segments)), policy)
     return {entry.segment_id for group in plans if len(group) > 1 for entry in group}
@@ -109,9 +112,10 @@ def plan_rewrites(
     running merge (`merging`) count as one segment.
     """
     plans: list[tuple[SegmentEntry, ...]] = [(entry,) for entry in manifest.segments if entry.clustered_by]
-    partitions: defaultdict[int, list[_Unit]] = defaultdict(list)
+    partitions: defaultdict[tuple[int, tuple[int, ...]], list[_Unit]] = defaultdict(list)
+    widths = _vector_widths(manifest)
     for unit in _units((entry for entry in manifest.segments if not entry.clustered_by), merging):
-        partitions[unit.entries[0].partition_id].append(unit)
+        partitions[unit.entries[0].partition_id, _large_virtual_ids(unit.entries[0], widths)].append(unit)
     for _, units in sorted(partitions.items()):
         left = deque(sorted(units, key=lambda one: (one.size_bytes, one.entries[0].segment_id)))
         while left:
@@ -121,6 +125,18 @@ def plan_rewrites(
                 group += left.popleft().entries
             plans.append(group)
     return plans
+
+
+def _vector_widths(manifest: Manifest) -> dict[int, float]:
+    """Return the bytes per row of each vector field that some segment stores, by its largest such segment."""
+    entries = sorted(manifest.segments, key=lambda entry: entry.row_count)
+    return {one: file.size_bytes / max(1, entry.row_count) for entry in entries for one, file in entry.vectors.items()}
+
+
+def _large_virtual_ids(entry: SegmentEntry, widths: Mapping[int, float]) -> tuple[int, ...]:
+    """Return the vector fields that the segment lacks, and that a merge would fill with a large number of nulls."""
+    lacking = (field_id for field_id in sorted(widths) if field_id not in entry.vectors)
+    return tuple(field_id for field_id in lacking if entry.row_count * widths[field_id] > LARGE_BYTES)
 
 
 class _Unit(NamedTuple):

@@ -14,7 +14,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from elanus.base.errors import Action, ElanusError, FencedError, check
+from elanus.base.errors import Action, CorruptedError, ElanusError, FencedError, check
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.records import (
     ELECTION,
@@ -48,7 +48,7 @@ from elanus.meta.store import (
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.segment import FileRef
 from elanus.objects import paths
-from elanus.objects.checksums import read_verified, write_file
+from elanus.objects.checksums import checksum, read_verified, write_file
 from elanus.objects.store import ObjectStore
 
 R = TypeVar("R", bound=CatalogRecord)
@@ -227,9 +227,22 @@ async def write_snapshot(runtime: Runtime, meta: MetaStore, objects: ObjectStore
     taken = await meta.snapshot("")
     values = tuple((item.key, item.value) for item in taken.items if item.lease == NO_LEASE)
     key = paths.catalog_snapshot(intent_id, runtime.random.token())
-    return await write_file(runtime, objects, key, encode(CatalogSnapshot(taken.revision, values)))
+    return await write_file(
+        runtime, objects, key, encode(CatalogSnapshot(taken.revision, values, checksum(msgspec.msgpack.encode(values))))
+    )
 
 
 async def read_snapshot(runtime: Runtime, objects: ObjectStore, ref: FileRef) -> CatalogSnapshot:
     """Read a catalog checkpoint. Raises CorruptedError, ObjectNotFoundError or NewerFormatError."""
-    return decode(CatalogSnapshot, await read_verified(runtime, objects, ref), ref.key)
+    return decode_snapshot(await read_verified(runtime, objects, ref), ref.key)
+
+
+def decode_snapshot(data: bytes, key: str) -> CatalogSnapshot:
+    """Decode a catalog checkpoint and verify its checksum. Raises CorruptedError or NewerFormatError."""
+    try:
+        snapshot = decode(CatalogSnapshot, data, key)
+    except UnicodeDecodeError as error:
+        raise CorruptedError(f"{key}: {error}") from error
+    if snapshot.checksum and snapshot.checksum != checksum(msgspec.msgpack.encode(snapshot.values)):
+        raise CorruptedError(f"{key} is damaged: its checksum does not match")
+    return snapshot

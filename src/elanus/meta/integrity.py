@@ -9,12 +9,13 @@ from typing import Final
 import msgspec
 
 from elanus.base.errors import CorruptedError
+from elanus.base.runtime.interfaces import Runtime
 from elanus.meta.catalog import Stored, fetch
 from elanus.meta.manifests import Manifests
 from elanus.meta.records import ShardPointer, shard_key
 from elanus.model.segment import FileRef
 from elanus.objects.checksums import verify_file
-from elanus.objects.store import ObjectNotFoundError
+from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
 WAY_OUT: Final = "put an intact copy of the file in its place or run `elanus repair`; or drop the collection"
 
@@ -53,21 +54,27 @@ async def find_damage(
     Safe while the shard changes: a file that garbage collection deleted in the meantime is not reported.
     """
     reasons: dict[FileRef, str] = {}
-    for file in await _named_files(manifests, vchannel):
-        if select(file):
-            try:
-                await verify_file(manifests.runtime, manifests.objects, file)
-            except CorruptedError as error:
-                reasons[file] = error.message
-            except ObjectNotFoundError:
-                reasons[file] = f"{file.key} is missing"
+    for file in await named_files(manifests, vchannel):
+        if select(file) and (fault := await file_fault(manifests.runtime, manifests.objects, file)):
+            reasons[file] = fault
     if not reasons:
         return []
-    named = await _named_files(manifests, vchannel)
+    named = await named_files(manifests, vchannel)
     return [FileDamage(vchannel, file, named[file], reason) for file, reason in reasons.items() if file in named]
 
 
-async def _named_files(manifests: Manifests, vchannel: str) -> Mapping[FileRef, FileKind]:
+async def file_fault(runtime: Runtime, objects: ObjectStore, file: FileRef) -> str:
+    """Read a file and return what is wrong with it; empty if it is intact."""
+    try:
+        await verify_file(runtime, objects, file)
+    except CorruptedError as error:
+        return error.message
+    except ObjectNotFoundError:
+        return f"{file.key} is missing"
+    return ""
+
+
+async def named_files(manifests: Manifests, vchannel: str) -> Mapping[FileRef, FileKind]:
     """Return the files that the shard's pointer names now, directly or through its manifest."""
     pointer: Stored[ShardPointer] | None = await fetch(manifests.meta, ShardPointer, shard_key(vchannel))
     if pointer is None or pointer.record.dropped:

@@ -338,7 +338,7 @@ class Manifests:
         return None
 
 
-def without_index_files(files: Container[FileRef]) -> Edit:
+def without_index_files(files: Container[FileRef]) -> Callable[[Manifest], Manifest]:
     """Return the edit that removes these index files from all segments, including those of running imports."""
 
     def kept(entries: Sequence[SegmentEntry]) -> tuple[SegmentEntry, ...]:

@@ -552,6 +552,8 @@ class CatalogSnapshot(msgspec.Struct, frozen=True):
 
     revision: int
     values: tuple[tuple[str, bytes], ...]
+    checksum: int = 0
+    """CRC-32 of the encoded `values`; 0 in checkpoints of earlier releases."""
 
 
 _KINDS: Final[dict[type[msgspec.Struct], str]] = {

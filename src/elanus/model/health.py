@@ -13,6 +13,7 @@ class ConditionKind(StrEnum):
     LOADING = "loading"
     QUARANTINED = "quarantined"
     WRITES_REFUSED = "writes_refused"
+    TORN_WRITE = "torn_write"
 
 
 class Condition(msgspec.Struct, frozen=True):

@@ -35,13 +35,12 @@ from elanus.app.config.store_urls import open_log, open_meta, open_objects, same
 from elanus.app.server.process import Host
 from elanus.base.errors import CorruptedError, FencedError
 from elanus.base.runtime.interfaces import Runtime
-from elanus.meta.catalog import fetch
+from elanus.meta.catalog import decode_snapshot, fetch
 from elanus.meta.records import (
     CLUSTER,
     ELECTION,
     LOG,
     NODES,
-    CatalogSnapshot,
     Cluster,
     CollectionState,
     LogRecord,
@@ -132,7 +131,7 @@ async def _newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]
     damaged = ""
     for name in sorted(await objects.list(paths.CATALOG_PREFIX), reverse=True):
         try:
-            return name, dict(decode(CatalogSnapshot, await objects.get(name), name).values)
+            return name, dict(decode_snapshot(await objects.get(name), name).values)
         except CorruptedError as error:
             damaged = error.message
     raise TransferError(damaged or "the object store holds no snapshot of a catalog: no cluster was ever defined there")

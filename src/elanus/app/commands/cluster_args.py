@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from elanus.app.commands import flags
+from elanus.app.commands.check_args import add_token
 
 SHARED = ("--meta", "--store", "--wal")
 RUN_FLAGS = (
@@ -30,9 +31,13 @@ UP = (
     "several processes. Without --meta, an installed etcd is started; without --store, objects and WAL "
     "are stored in --folder."
 )
-STATUS = "Show the live nodes, the active coordinator, and the location of every channel, shard and segment."
+STATUS = (
+    "Show what is loading or quarantined, and why writes are refused. With --meta instead of SERVER, also show a "
+    "cluster's nodes, its active coordinator, and where every channel, shard and segment is."
+)
 UP_COUNTS = {"coordinator": 2, "streaming": 2, "query": 2, "data": 1, "proxy": 1}
 _WORK: Final = "elanus.app.commands.cluster"
+_CHECK: Final = "elanus.app.commands.check"
 
 
 def add(commands: Any) -> None:
@@ -57,7 +62,18 @@ def add(commands: Any) -> None:
     flags.add(up, *UP_FLAGS)
     up.set_defaults(action=lambda given: import_module(_WORK).up(given))
 
-    show = commands.add_parser("status", help="show the state of a cluster", description=STATUS)
+    show = commands.add_parser("status", help="show the state of a server or a cluster", description=STATUS)
     show.add_argument("--json", action="store_true", help="as JSON")
+    show.add_argument(
+        "server",
+        nargs="?",
+        metavar="SERVER",
+        help="http://HOST:PORT of a server or proxy, or an embedded store's directory",
+    )
+    add_token(show)
     flags.add(show, "--meta")
-    show.set_defaults(action=lambda given: import_module(_WORK).show_status(given))
+    show.set_defaults(
+        action=lambda given: (
+            import_module(_CHECK).run_status(given) if given.server else import_module(_WORK).show_status(given)
+        )
+    )

@@ -42,8 +42,17 @@ from elanus.meta.records import (
 )
 from elanus.meta.store import MetaStore
 from elanus.model.channel import pchannel_of
+from elanus.model.health import Condition
 from elanus.model.timestamp import physical_ms
-from elanus.nodes.protocols.contracts import NodeStatus, Process, ProcessStatus, Query, ShardStatus, Streaming
+from elanus.nodes.protocols.contracts import (
+    Coordinator,
+    NodeStatus,
+    Process,
+    ProcessStatus,
+    Query,
+    ShardStatus,
+    Streaming,
+)
 from elanus.nodes.protocols.transport import Transport
 
 ASK_S_MAX = 3.0
@@ -86,6 +95,7 @@ class ClusterReport(msgspec.Struct, kw_only=True):
     shards: list[ShardReport]
     etcd: list[MemberReport] = []
     warnings: list[str] = []
+    conditions: list[Condition] = []
 
 
 async def read(settings: Settings) -> ClusterReport:
@@ -137,7 +147,11 @@ class _Asker:
         for shard, pointer in zip(shards, (one for one in pointers if not one.dropped), strict=True):
             if pointer.collection_id in followed:
                 shard.followers = await self._followers(shard, owners)
-        return ClusterReport(cluster_id=cluster_id, nodes=list(nodes), channels=channels, shards=list(shards))
+        report = ClusterReport(cluster_id=cluster_id, nodes=list(nodes), channels=channels, shards=list(shards))
+        if election is not None and election.record.address:
+            coordinator = self._transport.connect(election.record.address, Coordinator)
+            report.conditions += await self._ask(coordinator.conditions()) or ()
+        return report
 
     async def _channels(self) -> list[Pchannel]:
         items = await self._meta.range(PCHANNELS)
@@ -208,6 +222,7 @@ def text(report: ClusterReport) -> str:
     parts.append(_table(("segment", "on query node"), ((str(segment), str(node)) for segment, node in places)))
     parts.append(_table(("etcd", "version", "file", "writes end at"), (_member_row(one) for one in report.etcd)))
     parts.append(_table(("node", "certificate", "expires"), _certificate_rows(report.nodes)))
+    parts += [f"{one.line()}\n" for one in report.conditions]
     parts += [f"warning: {one.warning}\n" for one in report.etcd if one.warning]
     parts += [f"warning: {one}\n" for one in report.warnings]
     return "\n".join(part for part in parts if part)

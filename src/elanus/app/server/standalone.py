@@ -19,6 +19,8 @@ from elanus.app.server.disk_reserve import REFILL_S, DiskReserve
 from elanus.app.server.listener import client_server, listen
 from elanus.app.server.process import Host
 from elanus.app.server.roles import ProcessContext, Roles, no_border
+from elanus.app.server.store_marks import StoreMarks, torn_conditions
+from elanus.base.errors import CorruptedError
 from elanus.base.process.directory_lock import FolderLock
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.local import LocalMetaStore
@@ -57,13 +59,16 @@ class Standalone:
         try:
             server = cls(settings, lock, hosting)
             await server._host.unless_failed(server._open(folder))
-        except BaseException:
+        except BaseException as error:
             lock.release()
+            if isinstance(error, CorruptedError):
+                raise error.saying(f"{error.message}; run `elanus repair {folder}`") from error
             raise
         return server
 
     # --- startup ----------------------------------------------------------------------------------------------------
     async def _open(self, folder: str) -> None:
+        self._folder = folder
         self._reserve = DiskReserve(folder)
         self.meta: LocalMetaStore = await open_sqlite(
             self.runtime, f"{folder}/meta.db", make_room=self._reserve.make_room
@@ -72,6 +77,7 @@ class Standalone:
             self.runtime, f"{folder}/objects", partial(self._host.on_failure, "object store")
         )
         cluster_id = await settle_cluster_id(self.runtime, self.meta, self.objects, meta_name="meta.db")
+        await self.runtime.compute.run_io((await self._marks()).check)
         self._host.prepare_libraries()
         context, border = self._context(folder), no_border
         if self._hosting is not None:
@@ -81,10 +87,17 @@ class Standalone:
         if self._hosted is not None:
             roles.streaming_kind = OriginStreamingNode
         self.roles = roles.together(NODE_ID, border=border)
+        self.roles.streaming.host_conditions = partial(torn_conditions, self.runtime.files, folder)
+        for condition in self.roles.streaming.host_conditions():
+            self.events.warning("wal.torn_write", note=condition.reason)
         self._lead = await roles.lead_alone(NODE_ID, self.roles.coordinator)
+        await self.runtime.compute.run_io(partial((await self._marks()).record, is_synced=False))
         await self._refill_reserve()
         Loop(self.runtime, "disk reserve", self._refill_reserve, Pace(REFILL_S)).start()
         await self._listen()
+
+    async def _marks(self) -> StoreMarks:
+        return StoreMarks(self.runtime.files, self._folder, await self.meta.snapshot(""))
 
     async def _refill_reserve(self) -> None:
         await self.runtime.compute.run_io(self._reserve.refill)
@@ -164,8 +177,11 @@ class Standalone:
             await asyncio.gather(self._wire.stop(grace_s), self._hosted.close(grace_s))
         if not self._host.failure():
             await self._lead.leave()
+        is_clean = not self.fault()
         await self.roles.streaming.close()
         await self.runtime.stop_tasks()
+        if is_clean and not self._host.failure():
+            (await self._marks()).record(is_synced=True)
         await self.meta.close()
         await self._host.close()
         self._lock.release()

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import ElanusError, if_possible
+from elanus.base.errors import CorruptedError, ElanusError, if_possible
 from elanus.base.limits import REASON_LENGTH_MAX
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.meta.backup_manifest import Moment, decode_moment, encode_moment
@@ -76,6 +76,13 @@ class Keeping:
                 data = await read_verified(self._context.runtime, self._context.objects, file)
             except ObjectNotFoundError:  # Its writer crashed before storing the file.
                 await run(self._meta, remove(stored), (self._guard,))
+                continue
+            except CorruptedError as error:
+                # Which files it pins is unknown, so it pins every file that it could name.
+                self._context.events.error("file.damaged", kind="snapshot", error=error.message)
+                snapshot = stored.record.snapshot
+                prefix = paths.collection_prefix(snapshot.collection_id) if snapshot else paths.COLLECTIONS_PREFIX
+                self._collector.keep(stored.record.moment_id, file.key, await self._context.objects.list(prefix))
                 continue
             self._collector.keep(stored.record.moment_id, file.key, decode_moment(data, file.key).files)
         for restore in await fetch_all(self._meta, RestoreRecord, RESTORES):

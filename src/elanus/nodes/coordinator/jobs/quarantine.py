@@ -25,7 +25,7 @@ from elanus.base.limits import MIB
 from elanus.base.runtime.error_isolation import contained
 from elanus.base.telemetry.metrics import METRICS
 from elanus.meta.integrity import WAY_OUT, FileDamage, FileKind, find_damage
-from elanus.meta.manifests import ShardEdit, without_index_files
+from elanus.meta.manifests import Edit, ShardEdit, without_index_files
 from elanus.meta.records import Collection, CollectionState
 from elanus.meta.store import Compare
 from elanus.model.segment import FileRef
@@ -135,7 +135,7 @@ class Quarantine:
 
     async def _replace_derived(self, vchannel: str, found: Sequence[FileDamage]) -> None:
         indexes = {damage.file for damage in found if damage.kind is FileKind.INDEX}
-        edits = [without_index_files(indexes)] if indexes else []
+        edits: list[Edit] = [without_index_files(indexes)] if indexes else []
         if any(damage.kind is FileKind.REDUNDANT_MANIFEST for damage in found):
             edits += [replace, replace]  # The pointer names two versions.
         for edit in edits:

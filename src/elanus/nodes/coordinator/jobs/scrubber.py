@@ -14,7 +14,7 @@ from elanus.base.errors import CorruptedError, if_possible
 from elanus.base.limits import MIB
 from elanus.base.runtime.periodic import Loop, Pace
 from elanus.nodes.cluster.membership import Peers
-from elanus.nodes.coordinator.balance.placement import Placement
+from elanus.nodes.coordinator.balance.placement import NodeSegments, Placement
 from elanus.nodes.coordinator.context import CoordinatorContext
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.metadata.catalog import Catalog
@@ -65,7 +65,7 @@ class Scrubber:
                 await self._scrub_segment(node_id, segment_id, bytes_per_s)
 
     async def _scrub_segment(self, node_id: int, segment_id: int, bytes_per_s: int) -> None:
-        node, held = self._peers.query.get(node_id), self._placement.held.get(node_id, {})
+        node, held = self._peers.query.get(node_id), self._placement.held.get(node_id, NodeSegments())
         entry = held[segment_id].entry if segment_id in held else None
         if node is None or entry is None:
             return

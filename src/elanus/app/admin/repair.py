@@ -1,0 +1,133 @@
+"""`elanus repair`: turns the problems of a stopped store into steps, each of which says what it does and loses.
+
+Planning changes nothing. A step first saves what it replaces, and can be planned and run again after an interruption.
+The steps for a shard's files are in `repair_shard.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import cast
+
+from msgspec.structs import replace
+
+from elanus.app.admin.check import Problem, ProblemKind, StoppedStore
+from elanus.app.admin.rebuild import rebuild_meta
+from elanus.app.admin.repair_shard import plan_shard
+from elanus.app.admin.repair_steps import Step, Workspace
+from elanus.app.server.data_directory import META_NAME
+from elanus.base.runtime.interfaces import Runtime
+from elanus.meta import catalog
+from elanus.meta.integrity import file_fault
+from elanus.meta.records import CLUSTER, Cluster
+from elanus.meta.store import MetaStore
+from elanus.model.segment import FileRef
+from elanus.objects import paths
+from elanus.objects.checksums import read_verified
+from elanus.objects.store import ObjectStore
+from elanus.wal.local.log import FileLog
+from elanus.wal.local.salvage import ChannelFiles, Salvage
+from elanus.wal.log import Extent, SharedLog
+
+_OF_SHARDS = (ProblemKind.DATA, ProblemKind.MANIFEST, ProblemKind.INDEX, ProblemKind.REDUNDANT_MANIFEST)
+
+
+async def plan_repair(store: StoppedStore, problems: Sequence[Problem], backups: Sequence[ObjectStore]) -> list[Step]:
+    """Return the steps for the problems that can be repaired, in the order in which they are to run."""
+    if store.meta is None or any(problem.kind is ProblemKind.METADATA for problem in problems):
+        what = "rebuild meta.db from the newest catalog checkpoint, the WAL and the manifests"
+        return [Step(what, _rebuild_metadata)] if store.folder else []
+    steps: list[Step] = []
+    by_shard: dict[str, list[Problem]] = {}
+    for problem in problems:
+        if (restore := await _plan_restore(store.runtime, problem.file, backups)) is not None:
+            steps.append(restore)
+        elif problem.kind in _OF_SHARDS:
+            by_shard.setdefault(problem.channel, []).append(problem)
+        elif (step := await _plan_other(store, store.meta, problem)) is not None:
+            steps.append(step)
+    return steps + [await plan_shard(store, store.meta, found) for found in by_shard.values()]
+
+
+async def _plan_restore(runtime: Runtime, file: FileRef | None, backups: Sequence[ObjectStore]) -> Step | None:
+    for backup in backups:
+        if file is not None and not await file_fault(runtime, backup, file):
+            return Step(f"restore {file.key} from the backup", partial(_restore, file, backup))
+    return None
+
+
+async def _plan_other(store: StoppedStore, meta: MetaStore, problem: Problem) -> Step | None:
+    match problem.kind:
+        case ProblemKind.CHECKPOINT:
+            what = f"remove the catalog checkpoint {problem.path}; the next start writes a new one"
+            return Step(what, lambda workspace: workspace.remove_object(problem.path))
+        case ProblemKind.CLUSTER_ID:
+            return Step(f"write the metadata store's id to {paths.CLUSTER}.object", _write_cluster_id)
+        case ProblemKind.TORN_WRITE if not problem.channel:
+            what = f"mark the torn WAL batch {problem.path} as seen"
+            return Step(what, lambda workspace: workspace.remove_file(Path(problem.path)))
+        case ProblemKind.WAL | ProblemKind.TORN_WRITE:
+            return await _plan_wal(store, meta, problem)
+    return None
+
+
+async def _plan_wal(store: StoppedStore, meta: MetaStore, problem: Problem) -> Step:
+    records = await catalog.fetch_channel(meta, problem.channel)
+    assert records is not None
+    channel = ChannelFiles(store.runtime.files, f"{store.folder}/wal", problem.channel)
+    salvage = await store.runtime.compute.run_io(channel.salvage, records.replay_from.record.position)
+    gaps = "".join(f"batch {term}.{sequence}, " for term, sequence in salvage.gaps)
+    return Step(
+        f"write a new WAL for {channel.pchannel} from its {len(salvage.batches)} readable batches",
+        partial(_rewrite_wal, channel, salvage),
+        loss=f"the unflushed writes in {gaps}{'and in ' if gaps else ''}any batch that a damaged file ended with; "
+        "their keys are not known",
+    )
+
+
+async def _restore(file: FileRef, backup: ObjectStore, workspace: Workspace) -> None:
+    data = await read_verified(workspace.runtime, backup, file)
+    await workspace.remove_object(file.key)
+    await workspace.objects.put(file.key, data)
+
+
+async def _write_cluster_id(workspace: Workspace) -> None:
+    async with workspace.metadata() as meta:
+        cluster = await catalog.fetch(meta, Cluster, CLUSTER)
+    assert cluster is not None
+    await workspace.remove_object(paths.CLUSTER)
+    await workspace.objects.put(paths.CLUSTER, cluster.record.cluster_id.encode())
+
+
+async def _rewrite_wal(channel: ChannelFiles, salvage: Salvage, workspace: Workspace) -> None:
+    async with workspace.metadata() as meta:
+        records = await catalog.fetch_channel(meta, channel.pchannel)
+        assert records is not None
+        owner = replace(records.owner.record, term=records.owner.record.term + 1)
+        await catalog.run(meta, catalog.replace(records.owner, owner))
+    old = channel.names()
+    await workspace.runtime.compute.run_io(channel.write_chain, salvage, owner.term)
+    for name in old:
+        await workspace.remove_file(Path(channel.path(name)))
+
+
+class _InspectedLog(FileLog):
+    """The local WAL with `SharedLog.extent`, the only call of that protocol that a rebuild adds to `Log`."""
+
+    async def extent(self, pchannel: str) -> Extent:
+        """See `SharedLog`."""
+        return await self._runtime.compute.run_io(ChannelFiles(self._runtime.files, self._folder, pchannel).extent)
+
+
+async def _rebuild_metadata(workspace: Workspace) -> None:
+    for suffix in ("", "-wal", "-shm"):
+        await workspace.remove_file(Path(workspace.folder, META_NAME + suffix))
+    await workspace.save_object(paths.CLUSTER)
+    await workspace.objects.delete(paths.CLUSTER)  # It may be damaged too, and the store gets a new id anyway.
+    log = cast("SharedLog", _InspectedLog(workspace.runtime, f"{workspace.folder}/wal"))
+    async with workspace.metadata() as meta:
+        rebuilt = await rebuild_meta(workspace.runtime, meta, workspace.objects, log, workspace.say)
+    for lost in rebuilt.lost:
+        workspace.say(f"lost: {lost}")

@@ -1,0 +1,215 @@
+"""Runs `elanus check` and `elanus repair`, and `elanus status` for a server's URL."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+
+from elanus.app.admin.backup_client import ServedBackups
+from elanus.app.admin.check import CheckReport, ProblemKind, StoppedStore, check_server, check_store, inspected
+from elanus.app.admin.repair import plan_repair
+from elanus.app.admin.repair_steps import Step, Workspace
+from elanus.app.config.object_store_urls import open_place
+from elanus.app.config.settings import Settings, SettingsError
+from elanus.app.config.store_urls import open_meta, open_objects
+from elanus.app.server.data_directory import META_NAME
+from elanus.app.server.process import Host
+from elanus.base.errors import CorruptedError, InUseError
+from elanus.base.limits import MIB
+from elanus.base.process.directory_lock import FolderLock
+from elanus.base.runtime.interfaces import Runtime
+from elanus.meta.records import NODES
+from elanus.meta.store import MetaStore
+from elanus.objects.posix import PosixObjectStore
+from elanus.objects.store import ObjectStore
+
+T = TypeVar("T")
+
+SERVER_SCHEMES: Final = ("http://", "https://", "tcp://", "unix:")
+CONNECT_S_MAX: Final = 2.0
+BAR_WIDTH: Final = 40
+
+
+@dataclass(frozen=True)
+class _Target:
+    """A stopped store that this process has taken: a locked data directory, or a cluster's two stores."""
+
+    runtime: Runtime
+    objects: ObjectStore
+    folder: str = ""
+    shared_meta: MetaStore | None = None
+
+    def inspect(self) -> AbstractAsyncContextManager[StoppedStore]:
+        """Open the store for reading, as it is now."""
+        if self.shared_meta is None:
+            return inspected(self.runtime, self.objects, self.folder)
+        return nullcontext(StoppedStore(self.runtime, self.objects, self.shared_meta))
+
+
+def run_status(given: argparse.Namespace) -> None:
+    """Run `elanus status SERVER`."""
+    if not given.server.startswith(SERVER_SCHEMES) and not Path(given.server, META_NAME).exists():
+        raise SettingsError(f"{given.server} is neither a server's URL (http://HOST:PORT) nor a data directory")
+
+    async def ask(runtime: Runtime) -> str:
+        with closing(ServedBackups(runtime, given.server, given.token, CONNECT_S_MAX)) as server:
+            conditions = await server.conditions()
+        state = "degraded" if conditions else "ready"
+        if given.json:
+            return _json({"state": state, "conditions": conditions})
+        return "".join(f"{line}\n" for line in (f"{given.server}: {state}", *(one.line() for one in conditions)))
+
+    sys.stdout.write(_run(ask))
+
+
+def run_check(given: argparse.Namespace) -> None:
+    """Run `elanus check`. Raises CorruptedError if there is a problem."""
+
+    async def check(runtime: Runtime) -> CheckReport:
+        if given.store.startswith(SERVER_SCHEMES):
+            with closing(ServedBackups(runtime, given.store, given.token, CONNECT_S_MAX)) as server:
+                return await check_server(server, _show_progress)
+        async with _take(runtime, given) as target, target.inspect() as store:
+            return await check_store(store, _show_progress)
+
+    report = _run(check)
+    sys.stdout.write(_json(report) if given.json else _text(report))
+    sys.stdout.flush()
+    if report.problems:
+        raise CorruptedError(f"problems found: {len(report.problems)}; `elanus repair` shows what it can do about them")
+
+
+def run_repair(given: argparse.Namespace) -> None:
+    """Run `elanus repair`. Raises CorruptedError if a problem remains."""
+    if given.store.startswith(SERVER_SCHEMES):
+        raise SettingsError("a running server cannot be repaired: stop it, and name its data directory")
+
+    async def repair(runtime: Runtime) -> None:
+        backups = [await _open_backup(runtime, place) for place in given.from_backup]
+        async with _take(runtime, given) as target:
+            await _repair(target, backups, given)
+
+    _run(repair)
+
+
+async def _repair(target: _Target, backups: Sequence[ObjectStore], given: argparse.Namespace) -> None:
+    root = Path(os.path.abspath(given.save_to or Path(target.folder, "repaired")))  # noqa: ASYNC240 - nobody is served
+    saved = root / f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
+    workspace = Workspace(target.runtime, target.objects, saved, _say, target.folder, target.shared_meta)
+    # Other damage shows only once the metadata is rebuilt, so there may be a second round.
+    done: set[str] = set()
+    while True:
+        async with target.inspect() as store:
+            report = await check_store(store, _show_progress)
+            steps = await plan_repair(store, report.problems, backups)
+        sys.stdout.write(_text(report))
+        if not report.problems:
+            return
+        for step in steps:
+            _say(f"step: {step.what}\n  loses: {step.loss or 'nothing'}")
+        allowed = [step for step in steps if (given.allow_data_loss or not step.loss) and step.what not in done]
+        if given.dry_run or not allowed or not (given.yes or _confirms(len(allowed), len(steps))):
+            raise CorruptedError(f"problems remain: {len(report.problems)}; {_advice(report, steps, given)}")
+        for step in allowed:
+            await step.run(workspace)
+            done.add(step.what)
+            _say(f"done: {step.what}")
+        _say(f"what was replaced is in {saved}")
+
+
+def _advice(report: CheckReport, steps: Sequence[Step], given: argparse.Namespace) -> str:
+    if any(step.loss for step in steps) and not given.allow_data_loss:
+        return "name a backup with --from-backup, or accept the loss with --allow-data-loss"
+    if steps:
+        return "run `elanus repair` with --yes to take these steps"
+    if report.problems[0].kind is ProblemKind.METADATA:
+        return "run `elanus rebuild` with an empty metadata store"
+    return "restore the collection from a backup, or drop the damaged snapshot"
+
+
+def _confirms(count: int, total: int) -> bool:
+    if not sys.stdin.isatty():
+        return False
+    sys.stdout.write("Take these steps? [y/N] " if count == total else f"Take the {count} that lose nothing? [y/N] ")
+    sys.stdout.flush()
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+@asynccontextmanager
+async def _take(runtime: Runtime, given: argparse.Namespace) -> AsyncIterator[_Target]:
+    """Take a stopped store. Raises InUseError if a server uses it, and SettingsError if there is no store."""
+    if given.meta:
+        meta = await open_meta(runtime, given.meta, os.environ)
+        try:
+            if await meta.range(NODES):
+                raise InUseError("the cluster is running: stop it, or run `elanus check` with the URL of a proxy")
+            yield _Target(runtime, await open_objects(runtime, given.store, os.environ), shared_meta=meta)
+        finally:
+            await meta.close()
+        return
+    folder = os.path.abspath(given.store)  # noqa: ASYNC240 - nobody is served
+    if not any(runtime.files.exists(f"{folder}/{name}") for name in (META_NAME, "objects")):
+        raise SettingsError(f"{given.store} holds no store: name a data directory, or add --meta for a cluster")
+    try:
+        lock = FolderLock.acquire(folder)
+    except InUseError as error:
+        raise InUseError(f"{error.message} (`elanus check` also takes the URL of a running server)") from error
+    try:
+        yield _Target(runtime, PosixObjectStore(runtime, f"{folder}/objects", None), folder)
+    finally:
+        lock.release()
+
+
+async def _open_backup(runtime: Runtime, place: str) -> ObjectStore:
+    url = place if "://" in place else f"file://{os.path.abspath(place)}"  # noqa: ASYNC240 - nobody is served
+    if url.startswith("file://"):
+        return PosixObjectStore(runtime, url.removeprefix("file://"))
+    return await open_place(runtime, os.environ, url, writes=False)
+
+
+def _run(steps: Callable[[Runtime], Awaitable[T]]) -> T:
+    async def run() -> T:
+        host = Host(Settings())
+        try:
+            return await steps(host.runtime)
+        finally:
+            await host.close()
+
+    return asyncio.run(run())
+
+
+def _text(report: CheckReport) -> str:
+    lines = [f"{one.kind}: {one.collection + ': ' if one.collection else ''}{one.reason}" for one in report.problems]
+    orphans = f", {len(report.orphans)} orphaned files" if report.orphans else ""
+    lines.append(
+        f"{report.collection_count} collections, {report.file_count} files, {report.size_bytes / MIB:.1f} MiB checked: "
+        f"{len(report.problems) or 'no'} problems{orphans}"
+    )
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _json(value: object) -> str:
+    return msgspec.json.format(msgspec.json.encode(value), indent=2).decode() + "\n"
+
+
+def _say(text: str) -> None:
+    sys.stdout.write(f"{text}\n")
+    sys.stdout.flush()
+
+
+def _show_progress(done: int, total: int) -> None:
+    """Draw a progress bar on a terminal, and erase it at the end."""
+    if sys.stderr.isatty():
+        bar = f"[{'#' * (BAR_WIDTH * done // total):<{BAR_WIDTH}}] {100 * done // total} %" if done < total else ""
+        sys.stderr.write(f"\r\x1b[K{bar}")
+        sys.stderr.flush()

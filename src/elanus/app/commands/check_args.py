@@ -1,0 +1,65 @@
+"""The command line of `elanus check` and `elanus repair`. `check.py` is imported only when one of them runs."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from importlib import import_module
+from typing import Any, Final
+
+from elanus.app.config.settings import TOKEN_VARIABLE
+
+CHECK: Final = (
+    "Verify a store: the checksum of every file, manifests against files, row counts, the WAL's continuity, and "
+    "orphaned files. A stopped store is not changed. A running server verifies the files of its collections, replaces "
+    "damaged indexes and quarantines collections with damaged data. The exit code is 1 if there is a problem."
+)
+REPAIR: Final = (
+    "Repair a stopped store. Shows each step and what it would lose, then asks. Whatever is replaced or given up is "
+    "saved. Steps that lose data run only with --allow-data-loss. The exit code is 1 if a problem remains."
+)
+_STOPPED: Final = "the data directory of a stopped server; with --meta, the object store URL of a stopped cluster"
+_WORK: Final = "elanus.app.commands.check"
+
+
+def add(commands: Any) -> None:
+    """Add both commands."""
+    check = commands.add_parser("check", help="verify the files of a store", description=CHECK)
+    _add_store(check, f"http://HOST:PORT of a server or of a cluster's proxy; or {_STOPPED}")
+    check.add_argument("--json", action="store_true", help="print the report as JSON")
+    add_token(check)
+    check.set_defaults(action=lambda given: import_module(_WORK).run_check(given))
+
+    repair = commands.add_parser("repair", help="repair a damaged store", description=REPAIR)
+    _add_store(repair, _STOPPED)
+    repair.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    repair.add_argument("--dry-run", action="store_true", help="show the steps and change nothing")
+    repair.add_argument(
+        "--from-backup",
+        metavar="PLACE",
+        action="append",
+        default=[],
+        help="take intact copies of damaged files from these backups or exported snapshots; repeatable",
+    )
+    repair.add_argument("--allow-data-loss", action="store_true", help="give up what cannot be recovered")
+    repair.add_argument(
+        "--save-to",
+        metavar="DIR",
+        help="where replaced files go (default: repaired/ in the data directory, or here for a cluster)",
+    )
+    repair.set_defaults(action=lambda given: import_module(_WORK).run_repair(given))
+
+
+def add_token(command: argparse.ArgumentParser) -> None:
+    """Add the option that logs in to a server."""
+    command.add_argument(
+        "--token",
+        metavar="USER:PASSWORD",
+        default=os.environ.get(TOKEN_VARIABLE, ""),
+        help=f"for a server with access control; needs the privilege BackupStore (default: ${TOKEN_VARIABLE})",
+    )
+
+
+def _add_store(command: argparse.ArgumentParser, text: str) -> None:
+    command.add_argument("store", metavar="STORE", help=text)
+    command.add_argument("--meta", metavar="URL", default="", help="the metadata store of a stopped cluster")

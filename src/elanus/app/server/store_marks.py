@@ -1,0 +1,127 @@
+"""Start-up checks of a data directory for damage that checksums cannot show.
+
+A file that was cut short, removed or replaced by an older copy can be valid in itself. So the server notes in
+`wal/marks.json` how far the metadata store and each WAL have come, after each start and each clean stop, and refuses a
+store that is behind its marks. The marks are a lower bound only: they are not synced, and a store without them opens.
+
+A last WAL batch of full length that fails its checksum is copied to `torn/` before recovery drops it. It is reported
+for as long as the copy is there.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from elanus.base.errors import CorruptedError, DiskFullError, StorageError
+from elanus.base.runtime.interfaces import Files
+from elanus.meta.catalog import stored
+from elanus.meta.records import CLUSTER, PCHANNELS, Cluster, Pchannel, owner_key
+from elanus.meta.store import Snapshot
+from elanus.model.health import Condition, ConditionKind
+from elanus.wal.local.format import FileName
+from elanus.wal.local.salvage import ChannelFiles
+
+TORN_DIRECTORY: Final = "torn"
+TORN_REASON: Final = (
+    "the last batch of a WAL file had its full length but a wrong checksum, and was dropped; "
+    "it may have been acknowledged, so check the latest writes before that start"
+)
+
+
+class _Marks(msgspec.Struct, frozen=True):
+    """`newest_files`: by pchannel, the term, first sequence number and least size of its newest file."""
+
+    cluster_id: str = ""
+    revision: int = 0
+    newest_files: dict[str, tuple[int, int, int]] = {}
+
+
+class StoreMarks:
+    """The marks of one data directory, compared with `catalog`, a snapshot of its metadata store. Calls block."""
+
+    def __init__(self, files: Files, folder: str, catalog: Snapshot) -> None:
+        self._files = files
+        self._folder = folder
+        self._path = f"{folder}/wal/marks.json"
+        self._revision = catalog.revision
+        items = {item.key: item for item in catalog.items}
+        self._cluster_id = stored(Cluster, items[CLUSTER]).record.cluster_id if CLUSTER in items else ""
+        names = sorted({key.removeprefix(PCHANNELS).partition("/")[0] for key in items if key.startswith(PCHANNELS)})
+        self._terms = {name: stored(Pchannel, items[owner_key(name)]).record.term for name in names}
+        self.channels = [ChannelFiles(files, f"{folder}/wal", name) for name in names]
+        self._marks = _Marks()
+        with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+            marks = msgspec.json.decode(files.read(self._path), type=_Marks)
+            self._marks = marks if marks.cluster_id == self._cluster_id else _Marks()
+
+    def outdated_metadata(self) -> str:
+        """Return why the metadata store, as just opened, must be an older copy; empty if nothing says so."""
+        if self._revision <= self._marks.revision:  # Opening takes a revision.
+            return f"{self._folder}/meta.db is an older copy: it lacks changes up to revision {self._marks.revision}"
+        for channel in self.channels:
+            newer = [name for name in channel.names() if name.term > self._terms[channel.pchannel]]
+            if newer:
+                return f"{self._folder}/meta.db is an older copy: it does not know {channel.path(newer[-1])}"
+        return ""
+
+    def lost_end(self, channel: ChannelFiles) -> str:
+        """Return why the channel's WAL must have lost its end; empty if nothing says so."""
+        if channel.pchannel not in self._marks.newest_files:
+            return ""
+        term, first_sequence, size_bytes = self._marks.newest_files[channel.pchannel]
+        marked, names = FileName(term, first_sequence), channel.names()
+        if not names or names[-1] < marked:
+            return f"{channel.path(marked)} is missing"
+        if names[-1] == marked and (found := self._files.size(channel.path(marked))) < size_bytes:
+            return f"{channel.path(marked)} has {found} bytes instead of {size_bytes}"
+        return ""
+
+    def check(self) -> None:
+        """Keep a copy of each torn last batch. Raises CorruptedError if the store is behind its marks."""
+        if reason := self.outdated_metadata() or next(filter(None, map(self.lost_end, self.channels)), ""):
+            raise CorruptedError(reason)
+        for channel in self.channels:
+            torn = channel.torn_batch()
+            if torn is not None:
+                directory = f"{self._folder}/{TORN_DIRECTORY}"
+                self._files.make_directory(directory)
+                self._write(f"{directory}/{channel.pchannel}-{torn.file}-{torn.offset}", torn.data, syncs=True)
+                self._files.sync_directory(directory)
+
+    def record(self, *, is_synced: bool) -> None:
+        """Note how far the store has come. `is_synced`: the WAL files are closed, and durable at their full size."""
+        newest = {
+            channel.pchannel: (*name, self._files.size(channel.path(name)) if is_synced else 0)
+            for channel in self.channels
+            for name in channel.names()[-1:]
+        }
+        with suppress(DiskFullError, StorageError):
+            self._write(self._path, msgspec.json.encode(_Marks(self._cluster_id, self._revision, newest)), syncs=False)
+
+    def _write(self, path: str, data: bytes, *, syncs: bool) -> None:
+        temporary = f"{self._path}.new"
+        self._files.remove(temporary)
+        file = self._files.create(temporary)
+        try:
+            file.append(data)
+            if syncs:
+                file.sync()
+        finally:
+            file.close()
+        self._files.rename(temporary, path)
+
+
+def torn_batches(files: Files, folder: str) -> list[str]:
+    """Return the paths of the torn batches that no operator has removed yet."""
+    return [f"{folder}/{TORN_DIRECTORY}/{name}" for name in files.list(f"{folder}/{TORN_DIRECTORY}")]
+
+
+def torn_conditions(files: Files, folder: str) -> list[Condition]:
+    """Return a condition for each torn batch that no operator has removed yet."""
+    return [
+        Condition(ConditionKind.TORN_WRITE, f"{TORN_REASON}; then delete its copy, {path}")
+        for path in torn_batches(files, folder)
+    ]

@@ -38,8 +38,6 @@ WRAPPERS = {
     "faiss": ("index/",),
     "sqlite3": ("meta/sqlite.py",),
     "pymilvus": ("exchange/", "app/embedded.py", "app/commands/demo.py", "app/commands/tables.py"),
-    "uvicorn": ("app/server/health.py", "wire/"),
-    "starlette": ("app/server/health.py", "wire/"),
     "rich": ("app/commands/demo.py", "app/commands/tables.py"),
     "uvloop": ("base/", "app/server/serve.py"),
     "numba": ("base/jit.py",),
@@ -103,7 +101,6 @@ RUNTIME_EXEMPT = {
 
 # Modules that load an optional or heavy third-party library on first need; nobody imports our own code lazily.
 LAZY_IMPORTS = {
-    "app/server/health.py": {"starlette", "uvicorn"},
     "base/jit.py": {"numba"},
     "app/embedded.py": {"pymilvus", "grpc"},
     "app/commands/tables.py": {"pymilvus", "rich"},

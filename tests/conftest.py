@@ -1,4 +1,4 @@
-"""Shared by all tests: Hypothesis without clocks, a fresh place for embedded helpers, real server processes."""
+"""Shared test setup: Hypothesis profiles, test ordering and fixtures for real server processes."""
 
 from __future__ import annotations
 
@@ -20,37 +20,37 @@ from elanus.base.runtime.system import available_cores
 from elanus.index.scan.faiss_kernels import initialize_thread
 from tests.support.servers import LocalServer, start_helper
 
-# The machines that run these tests are shared: a slow example is not a fault. Properties play the same examples in each
-# run; `make properties` looks for new ones, and a failure prints how to repeat it.
+# Test machines are shared, so examples have no deadline. Properties run the same examples each time; `make properties`
+# searches for new ones, and a failure prints how to reproduce it.
 hypothesis.settings.register_profile("house", deadline=None, print_blob=True, derandomize=True)
 hypothesis.settings.register_profile("hunt", deadline=None, print_blob=True, max_examples=1000)
 hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "house"))
 
-# As in every process of Elanus. faiss and its matrix library would else divide a search between threads.
+# As in every Elanus process: otherwise faiss and its BLAS library would split a search across threads.
 initialize_thread()
 threadpool_limits(1, user_api="blas")
 
-# Of `elanus.connect` in this process. Those that other processes ask for start as a user's do.
+# Affects `elanus.connect` in this process only. Other processes start the embedded server normally.
 embedded.start_helper = start_helper
 
 WORKERS_A_CORE = 2
-"""Half of the time a test waits: for a server to start, for a disk, for a lease to end."""
+"""Tests spend half their time waiting for a server, a disk or a lease."""
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """What `-n auto` means."""
+    """Return the number of workers for `-n auto`."""
     return WORKERS_A_CORE * available_cores()
 
 
 @cache
 def has_extended_tests(module: Path) -> bool:
-    """Told by its text, so that a module without them need not be loaded."""
+    """Check the module's text, so that modules without extended tests are never imported."""
     return "mark.extended" in module.read_text(encoding="utf-8")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Where only drills are asked for, look at no module that has none."""
+    """Skip modules without extended tests when only those are selected."""
     is_module = collection_path.name.startswith("test_") and collection_path.suffix == ".py"
     wanted = config.option.markexpr
     only_extended = wanted.startswith("extended") and " or " not in wanted
@@ -71,10 +71,11 @@ def mark_unsampled_cases(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect what needs a message broker that no variable names, and say how workers share the rest (`--dist
-    loadgroup`): a module's tests stay together, as they have servers and indexes in common, unless they are marked
-    `apart`. Modules with a test that is `long` come first, so that no worker is left with one in the end, and others
-    that are `apart` last, as they fill the gaps."""
+    """Deselect tests whose message broker is not configured, then group and order the rest for `--dist loadgroup`.
+
+    A module's tests share servers and indexes, so they stay on one worker unless marked `apart`. Modules with a `long`
+    test run first, so that none delays the end of the run; other `apart` tests run last and fill the gaps.
+    """
     mark_unsampled_cases(items)
     marks = {item: {mark.name for mark in item.iter_markers()} for item in items}
     hidden = {item.path.name for item in items if "extended" in marks[item] and not has_extended_tests(item.path)}
@@ -95,7 +96,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """What collecting makes stays until the end: the garbage collector looks at it neither meanwhile nor later."""
+    """Exclude objects created during collection from garbage collection: they live until the run ends."""
     gc.disable()
     try:
         return (yield)
@@ -108,8 +109,7 @@ POLL_S_MAX = 0.05
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Let pymilvus look soon whether an index is there: it sleeps for half a second first, for each. Drills have time
-    for that."""
+    """Shorten the 0.5 s that pymilvus sleeps before polling each index. Extended tests keep the original delay."""
     handler = sys.modules.get("pymilvus.client.grpc_handler")
     if handler is not None and not any(item.get_closest_marker("extended") for item in session.items):
         handler.time = hurried = ModuleType("time")  # type: ignore[attr-defined]
@@ -118,14 +118,14 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.fixture(autouse=True)
 def no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A developer's own ELANUS_* variables change no test."""
+    """Hide the developer's `ELANUS_*` variables from tests."""
     for name in [name for name in os.environ if name.startswith("ELANUS_")]:
         monkeypatch.delenv(name)
 
 
 @pytest.fixture
 def serve(tmp_path: Path) -> Iterator[Callable[..., LocalServer]]:
-    """Starts servers, by default on a folder of the test's own; ends them after the test."""
+    """Yield a function that starts servers, by default in the test's own directory, and kill them afterwards."""
     started: list[LocalServer] = []
 
     def start(*flags: str, folder: Path | None = None) -> LocalServer:

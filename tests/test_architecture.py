@@ -29,7 +29,7 @@ ROLES = ("proxy", "coordinator", "streaming", "query", "data")
 
 PARAMETERS_MAX = 6
 
-# Third-party libraries that only some places may know: library → path prefixes under src/elanus.
+# Third-party libraries that only some modules may import: library → path prefixes under src/elanus.
 WRAPPERS = {
     "google": ("wire/", "meta/etcd", "functions/providers/google_account.py"),
     "grpc": ("wire/", "meta/etcd", "exchange/client.py", "text/grpc_tokenizer.py", "app/embedded.py"),
@@ -99,7 +99,7 @@ RUNTIME_EXEMPT = {
     "testing/": "drives real processes and virtual runtime",
 }
 
-# Modules that load an optional or heavy third-party library on first need; nobody imports our own code lazily.
+# Modules that import an optional or heavy third-party library lazily. Our own modules are never imported lazily.
 LAZY_IMPORTS = {
     "base/jit.py": {"numba"},
     "app/embedded.py": {"pymilvus", "grpc"},
@@ -124,13 +124,13 @@ LAZY_IMPORT_FOLDERS = {
 }
 
 FORBIDDEN_WORDS = re.compile(r"\b(TODO|FIXME|XXX|HACK|TBD)\b|\b[Pp]hase \d")
-# Names of our own; the wire's names are what they are.
+# Applies to our own names; the wire protocol fixes its names.
 FORBIDDEN_NAMES = re.compile(r"_v\d+$|[a-z]V\d$|(^|_)(temp|tmp|mgr|util|utils|misc)(_|$)")
 
 
 @dataclass(frozen=True)
 class Module:
-    """One source file, parsed, and its nodes in one row."""
+    """A parsed source file with a flat list of its AST nodes."""
 
     path: str
     text: str
@@ -143,7 +143,7 @@ class Module:
 
 
 def walk(tree: ast.Module) -> list[ast.AST]:
-    """As `ast.walk`, without the marks that say whether a name is read or written, which are a third of all nodes."""
+    """Like `ast.walk`, but skip load and store contexts, which are a third of all nodes."""
     found: list[ast.AST] = [tree]
     for node in found:
         for name in node._fields:
@@ -157,7 +157,7 @@ def walk(tree: ast.Module) -> list[ast.AST]:
 
 @cache
 def modules() -> tuple[Module, ...]:
-    """Without the garbage collector, which would look at millions of nodes again and again."""
+    """Parse all modules with the garbage collector off, since it would repeatedly scan millions of nodes."""
     gc.disable()
     found = []
     for file in sorted(SOURCE.rglob("*.py")):
@@ -170,7 +170,7 @@ def modules() -> tuple[Module, ...]:
 
 
 def house_imports(module: Module) -> Iterator[tuple[int, str]]:
-    """(line, 'package.module') of every import of our own code, wherever it stands."""
+    """Yield (line, 'package.module') for every import of our own code, at any depth."""
     for node in module.nodes:
         if isinstance(node, ast.ImportFrom) and node.module and node.module.split(".")[0] == "elanus":
             inside = node.module.removeprefix("elanus").removeprefix(".")
@@ -193,7 +193,7 @@ def is_module(name: str) -> bool:
 
 
 def third_party_imports(module: Module) -> Iterator[tuple[int, str, bool]]:
-    """(line, dotted name, stands inside a function)."""
+    """Yield (line, dotted name, whether the import is inside a function)."""
     bodies = [(function.lineno, function.end_lineno or 0) for function in functions(module)]
     for node in module.nodes:
         if isinstance(node, ast.Import | ast.ImportFrom):
@@ -204,7 +204,7 @@ def third_party_imports(module: Module) -> Iterator[tuple[int, str, bool]]:
 
 
 def level(name: str) -> int:
-    """Place of a module in the import order; the package root stands last, as it offers `connect`."""
+    """Return a module's position in the import order. The package root is last because it exports `connect`."""
     if name in ("__init__", "", "__main__"):
         return len(ORDER)
     if name.startswith("nodes."):
@@ -216,7 +216,7 @@ def faults(*found: str) -> None:
     assert not found, "\n" + "\n".join(found)
 
 
-def test_imports_point_up_the_page() -> None:
+def test_imports_follow_layer_order() -> None:
     wrong = []
     for module in modules():
         for line, target in house_imports(module):
@@ -227,7 +227,7 @@ def test_imports_point_up_the_page() -> None:
     faults(*wrong)
 
 
-def test_roles_are_strangers() -> None:
+def test_roles_do_not_import_each_other() -> None:
     wrong = []
     for module in modules():
         own = module.name.split(".")[1:2] if module.name.startswith("nodes.") else []
@@ -294,7 +294,7 @@ def dotted(node: ast.expr) -> str:
     return "?"
 
 
-def test_doors_only_in_base() -> None:
+def test_clock_randomness_and_io_go_through_runtime() -> None:
     wrong = []
     for module in modules():
         if module.path.startswith(("base/", *RUNTIME_EXEMPT)):
@@ -317,7 +317,7 @@ def test_no_private_access_across_modules() -> None:
         for node in module.nodes:
             if isinstance(node, ast.Attribute) and is_private(node.attr):
                 holder = dotted(node.value)
-                # A name that this module itself defines may be reached through any of its objects.
+                # A private name that this module defines may be accessed through any object.
                 if holder in ("self", "cls", "super") or node.attr in own:
                     continue
                 wrong.append(f"{module.path}:{node.lineno}: reaches into {holder}.{node.attr}")
@@ -336,7 +336,7 @@ def functions(module: Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef
             yield node
 
 
-def test_few_parameters() -> None:
+def test_functions_have_few_parameters() -> None:
     wrong = []
     for module in modules():
         for function in functions(module):
@@ -348,11 +348,11 @@ def test_few_parameters() -> None:
 
 
 def is_command(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
-    """A command of the command line: each parameter is one flag."""
+    """Return whether the function is a CLI command, whose parameters are its flags."""
     return any(isinstance(d, ast.Call) and dotted(d.func).endswith(".command") for d in function.decorator_list)
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     wrong = []
     for module in modules():
         text = ast.get_docstring(module.tree) or ""
@@ -411,8 +411,8 @@ def test_no_versions_or_vague_words_in_names() -> None:
     faults(*wrong)
 
 
-def test_error_classes_have_names_of_their_own() -> None:
-    """Between processes an error is known by its name."""
+def test_error_class_names_are_unique() -> None:
+    """Errors are sent between processes by class name."""
     places: dict[str, list[str]] = {}
     for module in modules():
         for node in module.nodes:
@@ -433,7 +433,7 @@ def test_every_constant_is_used() -> None:
     read = Counter(
         word
         for file in files
-        if not any(part.startswith(".") for part in file.parts)  # the packages that benchmarks have installed
+        if not any(part.startswith(".") for part in file.parts)  # packages installed by benchmarks
         for word in re.findall(r"\w+", (ROOT / file).read_text(encoding="utf-8"))
     )
     faults(

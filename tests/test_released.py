@@ -1,8 +1,8 @@
-"""What was released goes on working: commands with their options, settings with their defaults, and the classes and
-functions that programs build upon, with the names of their arguments (`=...`: may be left out).
+"""Compatibility with released versions: commands, options, setting defaults and public signatures.
 
-`released.txt` lists them, and `tools/list_api.py` extends it at each release. Anything renamed or moved needs an entry
-in `base/compat_aliases.txt`."""
+`released.txt` lists them (`=...` marks an optional argument), and `tools/list_api.py` extends it at each release.
+Anything renamed or moved needs an entry in `base/compat_aliases.txt`.
+"""
 
 import inspect
 import re
@@ -47,13 +47,13 @@ def test_every_released_module_and_top_level_name_imports():
 
 
 @pytest.mark.slow
-def test_programs_find_what_they_call():
+def test_released_signatures_are_compatible():
     faults = [f"{line}: {fault}" for line in OFFERED if (fault := fault_of(*line.partition("(")))]
     assert not faults, "\n" + "\n".join(faults)
 
 
 def fault_of(name: str, opening: str, arguments: str) -> str:
-    """Why a program that uses this would fail; '' if it would not."""
+    """Return why a program that uses this name would fail, or '' if it would not."""
     try:
         holder, found = resolved(name)
     except (ImportError, AttributeError) as error:
@@ -71,7 +71,7 @@ def fault_of(name: str, opening: str, arguments: str) -> str:
 
 
 def resolved(name: str) -> tuple[Any, Any]:
-    """What has it, and what it is."""
+    """Return the owner of a dotted name and the object it refers to."""
     module, _, last = name.rpartition(".")
     try:
         holder = import_module(module)
@@ -81,7 +81,7 @@ def resolved(name: str) -> tuple[Any, Any]:
 
 
 def refusal(now: inspect.Signature, then: inspect.Signature) -> str:
-    """Why a call that `then` allowed would fail or mean something else."""
+    """Return why a call that was valid for `then` would now fail or change meaning."""
     named = [one for one in then.parameters.values() if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
     in_order = [one.name for one in named if one.kind is not one.KEYWORD_ONLY]
     try:

@@ -1,4 +1,4 @@
-"""Every composition test runs by direct call and through the codec."""
+"""Runs every node test twice: with direct calls and through the codec."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.nodes.node_calls import run
 
 @pytest.fixture(params=["direct", "codec"])
 def composed(request: pytest.FixtureRequest) -> Callable[..., World]:
-    """Plays a scenario; keywords are `Options`."""
+    """Return a scenario runner; keywords are `Options`."""
 
     def start(scenario: Callable[[World], Any], *, seed: int = 0, parts: Any = None, **options: Any) -> World:
         return run(scenario, Options(codec=request.param == "codec", **options), seed=seed, parts=parts)

@@ -1,4 +1,4 @@
-"""The client of the tests, and scenarios that end with every invariant checked."""
+"""The test client, and a scenario runner that checks all invariants."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ __all__ = [
 
 
 def at(timestamp: int) -> Consistency:
-    """Exactly at a timestamp (with the parameter `iterator`)."""
+    """Return the consistency setting that reads exactly at a timestamp (needs the `iterator` parameter)."""
     return Consistency(level=ConsistencyLevel.CUSTOMIZED, guarantee_timestamp=timestamp)
 
 

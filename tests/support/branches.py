@@ -1,8 +1,8 @@
-"""A story that is told once, and all that could happen in it.
+"""Runs a scenario once and forks at every point where a fault could occur.
 
-At each moment at which something could happen the process forks. In the fork, a branch, it happens; the story waits
-until that has ended, and goes on as if nothing had been. A branch has all that the story has, its running event loop
-too, but no threads: this is for scripts that need none, not for the processes of pytest.
+The fault is injected in the child (a branch); the parent waits for it and then continues unaffected. A branch inherits
+everything, including the running event loop, except threads. Use this in single-threaded scripts, not in pytest
+processes.
 """
 
 from __future__ import annotations
@@ -16,16 +16,19 @@ EXIT_FAILED = 1
 
 
 class Branches:
-    """Those of one story."""
+    """The forked branches of one scenario."""
 
     def __init__(self) -> None:
         self.told: list[bytes] = []
-        """What came of each."""
+        """The result of each branch."""
         self._telling = -1
 
     def begin(self) -> bool:
-        """True in a branch that begins here; False in the story, when it has ended. One that fails says why, and ends
-        the story."""
+        """Fork.
+
+        Return True in the branch, and False in the parent once the branch has exited. A failing branch prints its error
+        and aborts the scenario.
+        """
         loop = asyncio.get_running_loop()
         reading, writing = os.pipe()
         branch = os.fork()
@@ -33,7 +36,7 @@ class Branches:
             gc.disable()
             os.close(reading)
             self._telling = writing
-            asyncio._set_running_loop(loop)  # asyncio forgets in a forked process that one runs
+            asyncio._set_running_loop(loop)  # asyncio forgets the running loop after a fork
             return True
         os.close(writing)
         with open(reading, "rb") as pipe:
@@ -43,7 +46,7 @@ class Branches:
         return False
 
     def end(self, told: bytes) -> NoReturn:
-        """End this branch. Nothing is taken apart: its memory goes as a whole."""
+        """Exit this branch immediately, without cleanup."""
         with open(self._telling, "wb") as pipe:
             pipe.write(told)
         os._exit(0)

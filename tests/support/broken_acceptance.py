@@ -12,19 +12,19 @@ from elanus.wal.mq.fencing import Claim, Kind, Standing, accept
 
 
 def any_open(standing: Standing, claim: Claim) -> Standing | None:
-    """A broker that fences by the order of calls."""
+    """Mutant rule: fence by the order of calls."""
     return Standing(claim.term, 0, claim.token) if claim.kind == Kind.OPEN else accept(standing, claim)
 
 
 def any_number(standing: Standing, claim: Claim) -> Standing | None:
-    """Whatever the current owner sent counts: copies too, and what follows a lost message."""
+    """Mutant rule: accept everything from the current owner, including duplicates and messages after a lost one."""
     if claim.kind == Kind.DATA and claim.term == standing.term:
         return standing._replace(next_number=claim.number + 1)
     return accept(standing, claim)
 
 
 def any_term(standing: Standing, claim: Claim) -> Standing | None:
-    """Whoever was the owner still is one: each term has its own numbers, and no fence stops it."""
+    """Mutant rule: never fence former owners; each term has its own sequence numbers."""
     if claim.kind == Kind.DATA and claim.term < standing.term:
         return standing
     return accept(standing, claim)
@@ -32,14 +32,14 @@ def any_term(standing: Standing, claim: Claim) -> Standing | None:
 
 @contextmanager
 def rule(instead: Callable[[Standing, Claim], Standing | None]) -> Iterator[None]:
-    """All that read topics go by another rule."""
+    """Replace the acceptance rule of all topic readers."""
     with patch.object(reader, "accept", instead), patch.object(writer, "accept", instead):
         yield
 
 
 @contextmanager
 def belief() -> Iterator[None]:
-    """Owners take the broker's answer for the proof that a message counts, and read no gap."""
+    """Mutant: owners treat the broker's acknowledgement as proof of acceptance and never read back a gap."""
 
     async def believe(self: writer.Ownership, claim: Claim, told: Any) -> Any:
         return told or self.last

@@ -1,4 +1,4 @@
-"""An authority and what it signs, by openssl."""
+"""A test certificate authority (CA), built on openssl."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ import pytest
 
 
 class Pair(NamedTuple):
-    """PEM files."""
+    """A certificate and its key, as PEM files."""
 
     certificate: Path
     key: Path
 
 
 class Authority:
-    """Its own certificate is `certificate`."""
+    """A CA whose own certificate is `certificate`."""
 
     def __init__(self, folder: Path, name: str = "authority") -> None:
         if shutil.which("openssl") is None:
@@ -28,7 +28,7 @@ class Authority:
         self._openssl("req", "-x509", *_KEY, "-keyout", self._key, "-out", self.certificate, "-subj", f"/CN={name}")
 
     def issue(self, name: str, subject: str = "/CN=localhost", days: int = 365) -> Pair:
-        """For `localhost` and 127.0.0.1. A second one of the same name takes the place of the first."""
+        """Issue a certificate for `localhost` and 127.0.0.1, replacing any earlier one of the same name."""
         made = Pair(self._folder / f"{name}.pem", self._folder / f"{name}.key")
         request, extensions = self._folder / f"{name}.csr", self._folder / "extensions"
         extensions.write_text("subjectAltName=DNS:localhost,IP:127.0.0.1\n")

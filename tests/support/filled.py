@@ -1,4 +1,4 @@
-"""Collections made and filled through the SDK, for tests that are about something else."""
+"""Helpers that create and fill collections through the SDK."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ INSERT_ROWS = 5000
 
 
 def normal_vectors(count: int, dim: int) -> np.ndarray:
-    """The same ones every time: float32 of shape (count, dim)."""
+    """Return deterministic float32 vectors of shape (count, dim)."""
     return np.random.default_rng(3).normal(size=(count, dim)).astype(np.float32)
 
 
@@ -26,8 +26,10 @@ def create(
     text: str | None = None,
     **more: Any,
 ) -> None:
-    """A collection, Strong, of a key `id`, a vector, and a short text where it is named; loaded where an index is
-    given."""
+    """Create a Strong-consistency collection with key `id`, a vector and optionally a short string field.
+
+    Load it if an index is given.
+    """
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field(vector, DataType.FLOAT_VECTOR, dim=dim)
@@ -40,7 +42,7 @@ def create(
 
 
 def fill(client: MilvusClient, name: str, values: np.ndarray) -> None:
-    """A row for each vector, with its place as `id`; flushed."""
+    """Insert one row per vector, with its position as `id`, and flush."""
     for start in range(0, len(values), INSERT_ROWS):
         some = values[start : start + INSERT_ROWS]
         client.insert(name, [{"id": start + place, "v": vector} for place, vector in enumerate(some)])
@@ -48,7 +50,7 @@ def fill(client: MilvusClient, name: str, values: np.ndarray) -> None:
 
 
 def create_index(client: MilvusClient, name: str, index: Mapping[str, Any], **more: Any) -> None:
-    """An index over the vector `v`."""
+    """Create an index on the vector field `v`."""
     indexes = client.prepare_index_params()
     indexes.add_index("v", **index)
     client.create_index(name, indexes, **more)
@@ -56,12 +58,12 @@ def create_index(client: MilvusClient, name: str, index: Mapping[str, Any], **mo
 
 # --- rows with words ------------------------------------------------------------------------------------------------
 def worded_rows(start: int, end: int, dim: int) -> list[dict[str, Any]]:
-    """Rows of `id`, `vector` and `word`: those of an `id` are the same every time."""
+    """Return rows of `id`, `vector` and `word`, derived deterministically from `id`."""
     vectors = np.random.default_rng(3).random((end, dim), np.float32)
     return [{"id": number, "vector": vectors[number], "word": f"w{number}"} for number in range(start, end)]
 
 
 def stored_words(client: MilvusClient, name: str, **more: Any) -> dict[int, str]:
-    """The word of each `id`."""
+    """Return the stored word of each `id`."""
     found = client.query(name, "id >= 0", output_fields=["word"], consistency_level="Strong", limit=10_000, **more)
     return {row["id"]: row["word"] for row in found}

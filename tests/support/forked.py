@@ -1,9 +1,9 @@
-"""Processes of the `elanus` command that need not load it: they are forked from one that has.
+"""A fork server that starts `elanus` processes without importing the package again.
 
-To load it takes a second of a core, and the tests start hundreds of servers, and helpers of `elanus.connect`. Each has
-the arguments, the environment, the folder and the output that it is given, as if it had been started anew.
+The import takes a second of CPU time, and the tests start hundreds of standalone and embedded servers. Each child gets
+the requested arguments, environment, working directory and output, as if it had been started from scratch.
 
-    python forked.py DESCRIPTOR     is the process that has loaded it, and forks for whoever writes to that socket
+    python forked.py DESCRIPTOR     runs the fork server, which reads requests from that socket
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from typing import IO, NoReturn
 REQUEST_BYTES_MAX = 200_000
 NUMBER_BYTES = 20
 HELPER = "helper"
-"""In place of a command: be the helper of a folder."""
+"""Pseudo-command: run the embedded server of a directory."""
 
 
 def for_python(environment: Mapping[str, str]) -> dict[str, str]:
-    """The variables that Python itself reads as it starts."""
+    """Return the variables that Python reads at startup."""
     return {name: value for name, value in environment.items() if name.startswith("PYTHON")}
 
 
@@ -38,12 +38,12 @@ OWN = for_python(os.environ)
 
 
 def serves(environment: Mapping[str, str]) -> bool:
-    """Whether a process with that environment may be forked: it would have loaded the same."""
+    """Return whether a process with this environment would import the same code, and so may be forked."""
     return sys.platform == "linux" and for_python(environment) == OWN
 
 
 class Forked:
-    """A process, by as much of `subprocess.Popen` as tests use."""
+    """A forked process, with the subset of `subprocess.Popen` that tests use."""
 
     def __init__(self, words: Sequence[str], stderr: int, environment: Mapping[str, str]) -> None:
         self.returncode: int | None = None
@@ -61,7 +61,7 @@ class Forked:
         self.pid = int(os.read(self._told, NUMBER_BYTES))
 
     def wait(self, timeout: float | None = None) -> int:
-        """The exit code, negative for a signal; TimeoutExpired."""
+        """Return the exit code, negative for a signal. Raises TimeoutExpired after `timeout`."""
         waiting = select.poll()
         waiting.register(self._told, select.POLLIN)
         if self.returncode is None and waiting.poll(None if timeout is None else 1000 * timeout):
@@ -73,30 +73,30 @@ class Forked:
         return self.returncode
 
     def poll(self) -> int | None:
-        """The exit code, or None while it runs."""
+        """Return the exit code, or None while the process runs."""
         try:
             return self.wait(0)
         except subprocess.TimeoutExpired:
             return None
 
     def send_signal(self, number: int) -> None:
-        """Unless it has ended."""
+        """Send a signal unless the process has exited."""
         with suppress(ProcessLookupError):
             if self.poll() is None:
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """SIGTERM."""
+        """Send SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Send SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
 
 @cache
 def _loaded() -> tuple[socket.socket, subprocess.Popen[bytes]]:
-    """The way to the process that has loaded the command, and that process; it ends with this one."""
+    """Return the fork server's socket and process. The fork server exits with this process."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         command = [sys.executable, "-P", __file__, str(theirs.fileno())]
@@ -107,9 +107,9 @@ def _loaded() -> tuple[socket.socket, subprocess.Popen[bytes]]:
     return ours, process
 
 
-# --- in that process ------------------------------------------------------------------------------------------------
+# --- inside the fork server ---
 def was_forked(asking: socket.socket) -> bool:
-    """Fork a process for every request: True in each of them. False here, when nobody can ask any more."""
+    """Fork once per request. Return True in each child, and False in the server when the socket closes."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     while True:
         request, descriptors, _, _ = socket.recv_fds(asking, REQUEST_BYTES_MAX, 3)
@@ -132,9 +132,9 @@ def was_forked(asking: socket.socket) -> bool:
 
 
 def _watch(process: int, telling: int) -> NoReturn:
-    """Tell the number of the process, and its exit code when it has ended."""
+    """Report the process id, then the exit code once the process exits."""
     try:
-        os.closerange(0, 3)  # whoever reads what the tests say need not wait for this
+        os.closerange(0, 3)  # so that readers of the test output do not wait for this process
         os.write(telling, b"%*d" % (NUMBER_BYTES, process))
         code = os.waitstatus_to_exitcode(os.waitpid(process, 0)[1])
         os.write(telling, b"%*d" % (NUMBER_BYTES, code))
@@ -143,7 +143,7 @@ def _watch(process: int, telling: int) -> NoReturn:
 
 
 def _become(request: bytes, output: int, errors: int) -> None:
-    """Take on the arguments, the environment, the folder and the output that were asked for."""
+    """Apply the requested arguments, environment, working directory and output."""
     words, environment, folder = json.loads(request)
     os.setsid()
     for given, own in ((output, 1), (errors, 2)):

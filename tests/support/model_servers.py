@@ -1,7 +1,6 @@
-"""Servers of models on the loopback interface, with the public interfaces of the providers, and faults on demand.
+"""Fake model providers on the loopback interface, with the providers' public APIs and fault injection.
 
-Texts that share words have vectors that point the same way, and score high for one another: the model is a sum of one
-random direction for each word.
+An embedding is the sum of one random direction per word, so texts that share words are similar.
 """
 
 from __future__ import annotations
@@ -23,21 +22,20 @@ DIMENSION = 16
 
 
 def direction(text: str, dimension: int = DIMENSION) -> np.ndarray:
-    """The text's unit vector."""
+    """Return the unit vector of a text."""
     words = [np.random.default_rng(zlib.crc32(word.encode())).normal(size=dimension) for word in text.lower().split()]
     total = np.sum(words, axis=0) if words else np.ones(dimension)
     return (total / np.linalg.norm(total)).astype(np.float32)
 
 
 def likeness(query: str, text: str) -> float:
-    """How well the text answers the query: the share of the query's words that it has."""
+    """Return the fraction of the query's words that occur in the text."""
     words = set(query.lower().split())
     return len(words & set(text.lower().split())) / len(words)
 
 
 class Fault(NamedTuple):
-    """An answer that is not what was hoped for. `cuts`: the connection ends within the answer. `late_s`: it comes so
-    much later."""
+    """An injected response. `cuts` closes the connection mid-response; `late_s` delays the response."""
 
     status: int = 200
     body: str = ""
@@ -47,7 +45,7 @@ class Fault(NamedTuple):
 
 
 class Call(NamedTuple):
-    """What a server was asked."""
+    """A recorded request."""
 
     path: str
     headers: dict[str, str]
@@ -58,7 +56,7 @@ Answer = Callable[["ModelServer", Any], Any]
 
 
 class ModelServer:
-    """Answers by `routes`, the end of a path to what is made of a request, after the faults that it was given."""
+    """A server that first returns its queued faults, then answers by `routes` (path suffix to handler)."""
 
     def __init__(self, routes: dict[str, Answer], *, wants_key: bool = False) -> None:
         self.routes = routes
@@ -72,20 +70,20 @@ class ModelServer:
 
     @property
     def origin(self) -> str:
-        """For the setting that allows it."""
+        """The origin to put on the allowlist."""
         return f"http://127.0.0.1:{self._http.server_port}"
 
     def vectors(self, texts: Sequence[str]) -> list[list[float]]:
-        """What it makes of texts."""
+        """Return the embeddings of texts."""
         return [direction(text, self.dimension).tolist() for text in texts]
 
     def close(self) -> None:
-        """Take no more calls."""
+        """Stop serving."""
         self._http.shutdown()
         self._http.server_close()
 
     def answer(self, path: str, headers: dict[str, str], body: Any) -> Fault:
-        """The next answer."""
+        """Return the next response."""
         self.calls.append(Call(path, headers, body))
         fault = self.faults.popleft() if self.faults else Fault()
         if fault.status != 200 or fault.body:
@@ -125,7 +123,7 @@ def _handler(server: ModelServer) -> type[BaseHTTPRequestHandler]:
 # --- the interfaces -------------------------------------------------------------------------------------------------
 def _openai(server: ModelServer, body: Any) -> Any:
     rows = enumerate(server.vectors(body["input"]))
-    # The order is not promised, the numbers are.
+    # Providers guarantee the `index` values, not the order.
     items = [{"object": "embedding", "index": place, "embedding": row} for place, row in rows][::-1]
     return {"object": "list", "data": items, "model": body["model"], "usage": {"prompt_tokens": 1, "total_tokens": 1}}
 
@@ -149,7 +147,7 @@ VLLM: dict[str, Answer] = {**OPENAI, "/v1/rerank": _results}
 
 @contextmanager
 def serving(routes: dict[str, Answer], *, wants_key: bool = False) -> Iterator[ModelServer]:
-    """A server on a free port."""
+    """Run a server on a free port."""
     server = ModelServer(routes, wants_key=wants_key)
     yield server
     server.close()

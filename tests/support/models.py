@@ -1,4 +1,4 @@
-"""The checked models in `models/`, which are no package: loaded by file name, beside what they share."""
+"""Loads the model checkers in `models/`, which is not a package, by file name."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from types import ModuleType
 
 
 def load(name: str) -> ModuleType:
-    """The module `models/<name>.py`."""
+    """Import `models/<name>.py`."""
     folder = Path(__file__).resolve().parents[2] / "models"
     path = folder / f"{name}.py"
     spec = importlib.util.spec_from_file_location(f"models_{name}", path)

@@ -1,4 +1,4 @@
-"""Packages beside Elanus, as an installer leaves them: modules in a folder, and their entry points."""
+"""Fake installed packages: modules in a directory, with entry points."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 
 def install(folder: Path, modules: Mapping[str, str], entry_points: Mapping[str, Mapping[str, str]]) -> None:
-    """Modules by name, and what each group of entry points names."""
+    """Write the modules and the metadata that declares their entry points."""
     for name, text in modules.items():
         (folder / f"{name}.py").write_text(text)
     info = folder / "elanus_beside-1.0.dist-info"
@@ -31,18 +31,18 @@ def install(folder: Path, modules: Mapping[str, str], entry_points: Mapping[str,
 
 
 def example(name: str) -> str:
-    """The text of an example's module."""
+    """Return the source of an example module."""
     return (EXAMPLES / name / f"elanus_{name}.py").read_text()
 
 
 def python_path(folder: Path) -> str:
-    """For a server that is to find what is installed in the folder."""
+    """Return a PYTHONPATH with which a server finds the packages in `folder`."""
     return os.pathsep.join([str(folder), os.environ.get("PYTHONPATH", "")])
 
 
 @contextmanager
 def on_path(folder: Path) -> Iterator[Path]:
-    """What is installed in the folder is found in this process, and forgotten afterwards."""
+    """Make the packages in `folder` importable in this process for the duration of the block."""
     sys.path.insert(0, str(folder))
     _forget()
     yield folder

@@ -1,5 +1,7 @@
-"""Strategies that draw one number for many values. Hypothesis takes longer for each draw than most tests do for what
-they try with it, and it makes a number smaller as well as a list."""
+"""Hypothesis strategies that derive many values from one drawn integer.
+
+A draw costs more than most tests spend on the value, and an integer shrinks as well as a list does.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +15,11 @@ K = TypeVar("K")
 T = TypeVar("T")
 
 NUMBERS_MAX: Final = 1 << 24
-"""Up to here Hypothesis draws all numbers alike; of a larger range mostly the first ones."""
+"""Hypothesis draws uniformly up to this size; in larger ranges it favours small values."""
 
 
 def short_lists(values: Sequence[T], size_min: int, size_max: int) -> st.SearchStrategy[list[T]]:
-    """Lists of some of the values, of every length alike."""
+    """Draw lists of `values`, with uniformly distributed length."""
     sizes = range(size_min, size_max + 1)
 
     def list_of(number: int) -> list[T]:
@@ -28,7 +30,7 @@ def short_lists(values: Sequence[T], size_min: int, size_max: int) -> st.SearchS
 
 
 def choices(values: Mapping[K, Sequence[Any]]) -> st.SearchStrategy[dict[K, Any]]:
-    """One of the values for each name."""
+    """Draw one value for each name."""
 
     def chosen(number: int) -> dict[K, Any]:
         found = {}

@@ -1,4 +1,4 @@
-"""A real server process: started without waiting, watched, killed, timed."""
+"""Starts, monitors and kills real server processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ANNOUNCE_S_MAX = 60.0
 STOP_S_MAX = 12.0
 COMMAND_S_MAX = 120.0
 
-# Small sizes, so that flushes, index builds and merges go on all the time.
+# Small sizes keep flushes, index builds and merges running continuously.
 BUSY = (
     *("--set", "segment.flush_bytes_max=65536"),
     *("--set", "segment.segment_bytes_max=1048576"),
@@ -34,19 +34,21 @@ BUSY = (
 
 
 class StartRefusedError(Exception):
-    """The server ended before it answered: exit code, what it said."""
+    """The server exited before it was ready; carries its exit code and output."""
 
 
 class LocalServer:
-    """`elanus serve` on a folder; on port 0 unless the flags say otherwise. It is forked from a process that has loaded
-    the command, unless it is to start `anew`, as a user's does, or behind the `prefix` of another command."""
+    """An `elanus serve` process on a directory, on port 0 unless the flags say otherwise.
+
+    It comes from the fork server unless `anew` is set or it runs behind a `prefix` command.
+    """
 
     def __init__(self, folder: Path, *flags: str, prefix: tuple[str, ...] = (), anew: bool = False) -> None:
         self.folder = folder
         self.started_s = time.monotonic()
         self.said = tempfile.TemporaryFile("w+")  # noqa: SIM115 - it lives as long as the server
         words = ["serve", "--data", str(folder)]
-        # One process, however many cores there are: tests look into it.
+        # Use one process regardless of the core count, because tests inspect it.
         for flag, value in (("--port", "0"), ("--metrics-port", "-1"), ("--processes", "1")):
             words += [] if flag in flags else [flag, value]
         words += flags
@@ -67,7 +69,7 @@ class LocalServer:
         self.address = ""
 
     def wait_ready(self) -> LocalServer:
-        """Until it has told its address."""
+        """Wait until the server has printed its address."""
         assert self.process.stdout is not None
         self.announcement = self.process.stdout.readline().strip()
         if " on " not in self.announcement:
@@ -78,7 +80,7 @@ class LocalServer:
 
     @property
     def uri(self) -> str:
-        """For MilvusClient."""
+        """The URI for `MilvusClient`."""
         return f"http://{self.address}"
 
     @property
@@ -87,19 +89,19 @@ class LocalServer:
         return self.process.poll() is None
 
     def errors(self) -> str:
-        """What it wrote to standard error so far."""
+        """Return the standard error output so far."""
         self.said.seek(0)
         return self.said.read()
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end; an ended one is let go."""
+        """Send SIGKILL, if the process still runs, and wait for it to exit."""
         self.process.kill()
         self.process.wait()
         if self.process.stdout is not None:
             self.process.stdout.close()
 
     def stop(self) -> int:
-        """SIGTERM, and the exit code."""
+        """Send SIGTERM and return the exit code."""
         self.process.terminate()
         try:
             return self.process.wait(STOP_S_MAX)
@@ -108,7 +110,7 @@ class LocalServer:
 
 
 def elanus(*words: str) -> subprocess.CompletedProcess[str]:
-    """A command of Elanus that ends by itself, forked likewise."""
+    """Run an `elanus` command to completion through the fork server."""
     if not forked.serves(os.environ):
         command = [sys.executable, "-m", "elanus", *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_S_MAX)
@@ -130,7 +132,7 @@ _start_helper = embedded.start_helper
 
 
 def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
-    """In place of the one of `elanus.app.embedded`: forked likewise."""
+    """Start the embedded server through the fork server; replaces `elanus.app.embedded.start_helper`."""
     if forked.serves(os.environ):
         forked.Forked([forked.HELPER, folder, socket_dir], verdict, os.environ).stdout.close()
     else:
@@ -138,12 +140,12 @@ def start_helper(folder: str, socket_dir: str, verdict: int) -> None:
 
 
 def unhurried(said: str) -> str:
-    """What a process said, but for the warnings that a busy machine brings about."""
+    """Return the output without the warnings that a busy machine causes."""
     return "".join(line for line in said.splitlines(keepends=True) if " loop.held " not in line)
 
 
 def wait_for_address(up: subprocess.Popen[str]) -> str:
-    """The proxy's address, which `elanus up` tells when it serves; the other roles must have come before."""
+    """Return the proxy address that `elanus up` prints once it serves. The other roles must have started first."""
     assert up.stdout is not None
     said = ""
     for line in up.stdout:
@@ -159,7 +161,7 @@ ONE_OF_EACH = ("--coordinators", "1", "--streaming", "2", "--query", "1", "--dat
 
 @contextmanager
 def cluster(folder: Path, *flags: str) -> Iterator[str]:
-    """`elanus up`, by the address of its proxy; killed with all its processes in the end."""
+    """Run `elanus up` and yield the proxy's address; kill all its processes afterwards."""
     command = [sys.executable, "-m", "elanus", "up", "--folder", str(folder), "--port", "0", *ONE_OF_EACH, *flags]
     up = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     try:

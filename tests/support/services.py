@@ -1,6 +1,6 @@
-"""Real services for tests: etcd and S3-compatible servers as processes of the test, ended by it.
+"""Runs real services for tests: etcd, object stores and message brokers.
 
-A service that the machine lacks skips the tests that need it, in one line that says how to get it.
+If a service is not installed, tests that need it are skipped with a line that says how to get it.
 """
 
 from __future__ import annotations
@@ -27,13 +27,15 @@ import pytest
 READY_S_MAX = 60.0
 
 PORTS = range(20_000, 32_000)
-"""Below those that systems give to connections, so that no connection takes one before its server does."""
+"""Below the ephemeral range, so that no outgoing connection takes a port before its server binds it."""
 _given: set[int] = set()
 
 
 def free_port(count: int = 1) -> int:
-    """A port that nobody listens on, and that was not given before, the first of so many in a row; chosen by chance, as
-    other processes of tests look for theirs at the same time."""
+    """Return the first of `count` consecutive free ports that were not returned before.
+
+    The choice is random because other test processes search concurrently.
+    """
     while True:
         first = random.SystemRandom().choice(PORTS)
         ports = set(range(first, first + count))
@@ -47,7 +49,7 @@ def free_port(count: int = 1) -> int:
 
 
 def find_etcd() -> str:
-    """Path of the etcd program; skips the test when there is none."""
+    """Return the path of the etcd binary, or skip the test."""
     found = shutil.which("etcd")
     if found is None:
         pytest.skip("needs etcd: apt-get install etcd-server")
@@ -71,7 +73,7 @@ class Service:
             )
 
     def wait_ready(self) -> None:
-        """Until it takes connections."""
+        """Wait until the service accepts connections."""
         end_s = time.monotonic() + READY_S_MAX
         while time.monotonic() < end_s:
             assert self.process.poll() is None, self._log.read_text(errors="replace")[-2000:]
@@ -83,27 +85,27 @@ class Service:
         raise AssertionError(f"not ready: {self._log.read_text(errors='replace')[-2000:]}")
 
     def pause(self) -> None:
-        """Stop it where it stands (SIGSTOP); it keeps its connections and answers nothing."""
+        """Send SIGSTOP: the service keeps its connections but does not respond."""
         self.process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Let it go on."""
+        """Resume a paused service."""
         self.process.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """End it without warning."""
+        """Kill the service without a graceful shutdown."""
         self.process.send_signal(signal.SIGCONT)
         self.process.kill()
         self.process.wait()
 
     def start_again(self) -> None:
-        """The same command on the same port and folder."""
+        """Restart with the same command, port and directory."""
         self.process = self._spawn()
         self.wait_ready()
 
 
 class Etcd(Service):
-    """A member of an etcd, which is ready when it knows of a leader."""
+    """An etcd member, ready once it knows a leader."""
 
     def __init__(self, folder: Path, name: str, peers: dict[str, int], flags: Sequence[str], scheme: str) -> None:
         port, self._health_port = free_port(), free_port()
@@ -116,7 +118,7 @@ class Etcd(Service):
         super().__init__(command, port, folder / f"{name}.log")
 
     def wait_ready(self) -> None:
-        """Until it takes requests."""
+        """Wait until the member accepts requests."""
         super().wait_ready()
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         end_s = time.monotonic() + READY_S_MAX
@@ -129,14 +131,14 @@ class Etcd(Service):
 
 
 def start_etcd(folder: Path, *flags: str, scheme: str = "http") -> Service:
-    """A one-member etcd with its data in `folder`, ready to serve."""
+    """Start a single-member etcd with its data in `folder` and wait until it is ready."""
     service = Etcd(folder, "etcd", {"etcd": free_port()}, flags, scheme)
     service.wait_ready()
     return service
 
 
 def start_etcd_members(folder: Path, count: int, *flags: str) -> list[Service]:
-    """An etcd of several members, ready to serve."""
+    """Start an etcd cluster and wait until it is ready."""
     peers = {f"member-{number}": free_port() for number in range(count)}
     members: list[Service] = [Etcd(folder, name, peers, flags, "http") for name in peers]
     for member in members:
@@ -146,7 +148,7 @@ def start_etcd_members(folder: Path, count: int, *flags: str) -> list[Service]:
 
 # --- object stores --------------------------------------------------------------------------------------------------
 SERVICES = Path(__file__).resolve().parents[2] / ".services"
-"""Where servers of tests are installed that the machine has no package of."""
+"""Install directory for test services that have no system package."""
 ACCESS_KEY, SECRET_KEY = "AKTEST", "SKTEST-SECRET"
 BUCKET = "elanus"
 AZURE_ACCOUNT = "devstoreaccount1"
@@ -155,7 +157,7 @@ AZURE_KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZ
 
 
 def s3_environment(port: int) -> dict[str, str]:
-    """What a process needs to reach an S3-compatible server of a test."""
+    """Return the environment variables for a test S3 server."""
     return {
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
         "AWS_ACCESS_KEY_ID": ACCESS_KEY,
@@ -165,7 +167,7 @@ def s3_environment(port: int) -> dict[str, str]:
 
 
 def azure_environment(port: int) -> dict[str, str]:
-    """What a process needs to reach Azurite."""
+    """Return the environment variables for Azurite."""
     return {
         "AZURE_STORAGE_ACCOUNT_NAME": AZURE_ACCOUNT,
         "AZURE_STORAGE_ACCOUNT_KEY": AZURE_KEY,
@@ -202,7 +204,7 @@ def make_bucket(port: int) -> None:
 
 
 def start_moto(folder: Path) -> Service:
-    """moto's S3 server, which keeps everything in memory, with the tests' bucket."""
+    """Start moto's in-memory S3 server and create the test bucket."""
     program = Path(sys.executable).with_name("moto_server")
     if not program.exists():
         pytest.skip("needs moto: pip install 'moto[server]'")
@@ -214,7 +216,7 @@ def start_moto(folder: Path) -> Service:
 
 
 def start_azurite(folder: Path) -> Service:
-    """Azurite with the tests' container; found in AZURITE_HOME or in .services, where .ci/run installs it."""
+    """Start Azurite, from AZURITE_HOME or .services (see .ci/run), and create the test container."""
     home = Path(os.environ.get("AZURITE_HOME", SERVICES))
     program = home / "node_modules/azurite/dist/src/blob/main.js"
     node = shutil.which("node")
@@ -247,8 +249,7 @@ def make_container(port: int) -> None:
 
 
 def start_minio(folder: Path) -> Service:
-    """MinIO with its data in `folder` and the tests' bucket; on PATH or in .services, where tools/cluster_services.sh
-    installs it."""
+    """Start MinIO, from PATH or .services (see tools/cluster_services.sh), and create the test bucket."""
     program = shutil.which("minio", path=f"{os.environ.get('PATH', '')}:{SERVICES / 'minio/bin'}")
     if program is None:
         pytest.skip("needs minio: run tools/cluster_services.sh where micromamba is at hand")
@@ -288,7 +289,7 @@ class Radosgw(Service):
         os.kill(self._pid(), signal.SIGCONT)
 
     def kill(self) -> None:
-        """End the whole one-node cluster."""
+        """Kill the whole one-node cluster."""
         for file in self._folder.glob("*.pid"):
             try:
                 os.kill(int(file.read_text()), signal.SIGCONT)
@@ -299,8 +300,10 @@ class Radosgw(Service):
 
 # --- message brokers ------------------------------------------------------------------------------------------------
 class Broker(Service):
-    """A message broker on `address`, as `kafka.sh` or `pulsar.sh` of tools/brokers runs it. It is not waited for, as
-    several may need one another to start."""
+    """A message broker on `address`, run by `kafka.sh` or `pulsar.sh` in tools/brokers.
+
+    The constructor does not wait for it, because brokers may need each other to start.
+    """
 
     PORTS_EACH = 3
 
@@ -309,7 +312,7 @@ class Broker(Service):
             pytest.skip("needs Java 17 and Maven: apt-get install default-jre-headless maven")
         command = [str(Path(__file__).resolve().parents[2] / "tools/brokers" / script), str(folder), str(port)]
         self.said = ""
-        """Where it is, as the tests of the log are told."""
+        """The address in the form that the WAL tests expect."""
         super().__init__(command, port, folder.with_suffix(".log"), {"ADDRESS": address, **environment})
 
     def _spawn(self) -> subprocess.Popen[bytes]:
@@ -319,12 +322,12 @@ class Broker(Service):
             )
 
     def wait_ready(self) -> None:
-        """Until it serves."""
+        """Wait until the broker serves."""
         assert self.process.stdout is not None
         self.said = self.process.stdout.readline().decode().strip()
         assert self.said, self._log.read_text(errors="replace")[-2000:]
 
-    # The script and what it runs are a process group of their own.
+    # The script and its children form their own process group.
     def pause(self) -> None:
         os.killpg(self.process.pid, signal.SIGSTOP)
 

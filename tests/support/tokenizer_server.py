@@ -1,4 +1,4 @@
-"""A tokenizer of another server, by Milvus's public definition of one, whose messages protobuf itself reads here."""
+"""A remote gRPC tokenizer that follows Milvus's public definition and parses messages with protobuf itself."""
 
 from __future__ import annotations
 
@@ -37,8 +37,10 @@ def _messages() -> dict[str, Any]:
 
 
 class TokenizerServer:
-    """Words are what the parameter `pattern` matches, a run of letters by default. The text `down` gets no answer, and
-    `mad` one that is wrong."""
+    """A tokenizer that returns the matches of the `pattern` parameter, by default runs of letters.
+
+    The text `down` gets no response and `mad` an invalid one.
+    """
 
     def __init__(self) -> None:
         self.texts: list[str] = []
@@ -65,13 +67,13 @@ class TokenizerServer:
         return response
 
     def close(self) -> None:
-        """Answers nobody any more."""
+        """Stop serving."""
         self._server.stop(None).wait()
 
 
 @contextmanager
 def tokenizing() -> Iterator[TokenizerServer]:
-    """A server on a free port."""
+    """Run a server on a free port."""
     server = TokenizerServer()
     yield server
     server.close()

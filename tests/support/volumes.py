@@ -1,4 +1,4 @@
-"""File systems of other kinds, mounted from a file: sticks have no hard links, whatever the machine's own disk has."""
+"""Mounts other file system types from an image file, such as those of USB drives, which lack hard links."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VOLUME_BYTES = 256 << 20
 
 @contextmanager
 def mounted(kind: str, folder: Path) -> Iterator[Path]:
-    """A fresh volume of this kind for as long as the block lasts. Skips the test where there can be none."""
+    """Mount a fresh volume of this type for the block. Skips the test if that is not possible."""
     make = shutil.which(f"mkfs.{kind}")
     known = [kind] if kind in Path("/proc/filesystems").read_text().split() else []
     known += [f"{kind}-fuse"] if shutil.which(f"mount.{kind}-fuse") else []

@@ -1,4 +1,4 @@
-"""All processes of a cluster control access, or none: a proxy of the other opinion ends, whoever came first."""
+"""All processes must agree on `access.enabled`: a proxy that disagrees exits, whichever started first."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cl
 
 
 def differ(world: ClusterWorld) -> None:
-    """Let the processes that start from now on have the other setting."""
+    """Flip the setting for processes that start from now on."""
     world.options = msgspec.structs.replace(world.options, access=not world.options.access)
 
 
 @pytest.mark.parametrize("access", [False, True])
-def test_a_proxy_that_differs_from_its_cluster_does_not_start(access: bool) -> None:
+def test_proxy_with_different_access_setting_fails_to_start(access: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:
         differ(world)
         with pytest.raises(SettingsError, match=r"access\.enabled.*give every process the same"):
@@ -25,7 +25,7 @@ def test_a_proxy_that_differs_from_its_cluster_does_not_start(access: bool) -> N
 
 
 @pytest.mark.parametrize("access", [False, True])
-def test_a_proxy_that_came_first_ends_with_the_first_coordinator_that_differs(access: bool) -> None:
+def test_running_proxy_exits_when_coordinator_disagrees(access: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:
         await world.leave("coordinator 1")
         differ(world)
@@ -36,8 +36,8 @@ def test_a_proxy_that_came_first_ends_with_the_first_coordinator_that_differs(ac
         play_cluster(scenario, ClusterOptions(access=access))
 
 
-def test_the_setting_is_changed_process_by_process() -> None:
-    """A coordinator, the proxies, and the other coordinator."""
+def test_access_setting_can_be_changed_by_rolling_restart() -> None:
+    """The order is one coordinator, the proxies, then the other coordinator."""
 
     async def scenario(world: ClusterWorld) -> None:
         differ(world)

@@ -1,4 +1,4 @@
-"""Resource groups of a cluster: where replicas lie, whoever dies or joins."""
+"""Resource groups in a cluster: replica placement as nodes join and fail."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def clustered() -> Callable[..., None]:
-    """Plays a scenario, then checks all invariants; keywords are `ClusterOptions`."""
+    """Return a runner that plays a scenario and checks all invariants; keywords are `ClusterOptions`."""
 
     def start(scenario: Callable[[ClusterWorld], Any], *, seed: int = 0, **options: Any) -> None:
         play_cluster(scenario, ClusterOptions(**options), seed=seed, check=check_all)
@@ -50,7 +50,7 @@ def exactly(node_count: int, **more: Any) -> ResourceGroupConfig:
 
 
 class Groups:
-    """The calls about resource groups, and what they come to."""
+    """Wraps the resource group calls and inspects their effects."""
 
     def __init__(self, world: ClusterWorld) -> None:
         self.world = world
@@ -73,24 +73,24 @@ class Groups:
         return reply
 
     async def members(self, name: str) -> set[str]:
-        """Names of the processes in a group."""
+        """Return the names of the processes in a group."""
         ids = {node.node_id for node in (await self.describe(name)).nodes}
         return {one.name for one in self.world.members.values() if one.process.node_id in ids}
 
     async def replicas(self, collection: str = "c") -> list[tuple[str, int]]:
-        """The group of each replica, and how many nodes it has."""
+        """Return the group and node count of each replica."""
         replies = await self.calls.replicas(CollectionRequest(collection=collection))
         assert len({reply.replica_id for reply in replies}) == len(replies)
         return [(reply.resource_group, len(reply.node_ids)) for reply in replies]
 
     async def holding(self) -> set[str]:
-        """Names of the query nodes that hold segments, once nothing moves any more."""
+        """Return the query nodes that hold segments once balancing has settled."""
         await self.world.sleep(5)
         return {name for name, segments in self.world.holders().items() if segments}
 
 
 async def filled(world: ClusterWorld, **load: Any) -> Client:
-    """A collection with sealed rows, loaded so."""
+    """Create a collection with sealed rows and load it with the given options."""
     client = Client(cast("Any", world), "c")
     await client.create(load=False, shard_count=2)
     await client.insert(rows(range(40)))
@@ -100,7 +100,7 @@ async def filled(world: ClusterWorld, **load: Any) -> Client:
     return client
 
 
-def test_replicas_lie_in_their_groups_and_can_be_transferred(clustered: Callable[..., None]) -> None:
+def test_replicas_are_placed_in_their_groups_and_can_be_transferred(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         groups = Groups(world)
         await groups.create("a", exactly(1))
@@ -123,7 +123,7 @@ def test_replicas_lie_in_their_groups_and_can_be_transferred(clustered: Callable
     clustered(scenario, query=3, compacts=False)
 
 
-def test_changed_properties_move_what_is_loaded() -> None:
+def test_changing_load_properties_moves_replicas() -> None:
     async def scenario(world: ClusterWorld) -> None:
         groups = Groups(world)
         await groups.create("a", exactly(2))
@@ -180,7 +180,7 @@ def test_a_group_gets_another_node_for_one_that_died(clustered: Callable[..., No
     clustered(scenario, query=2, compacts=False)
 
 
-def test_reads_go_on_while_a_group_is_emptied_and_the_lead_changes(clustered: Callable[..., None]) -> None:
+def test_reads_continue_during_group_drain_and_failover(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         groups = Groups(world)
         await groups.create("a", exactly(2))
@@ -202,7 +202,7 @@ def test_reads_go_on_while_a_group_is_emptied_and_the_lead_changes(clustered: Ca
 
 
 class LabelledOptions(ClusterOptions, frozen=True, kw_only=True):
-    """`labels`: of every process that joins from now on."""
+    """Options with `labels` for every process that joins from now on."""
 
     labels: str = ""
 
@@ -225,7 +225,7 @@ def test_a_group_takes_only_nodes_with_its_labels() -> None:
     play_cluster(scenario, LabelledOptions(query=1, labels="zone=a,disk=fast"))
 
 
-def test_nodes_are_transferred_as_older_clients_ask(clustered: Callable[..., None]) -> None:
+def test_legacy_transfer_node_call(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         groups = Groups(world)
         await groups.create("a", ResourceGroupConfig())
@@ -242,7 +242,7 @@ def test_nodes_are_transferred_as_older_clients_ask(clustered: Callable[..., Non
     clustered(scenario)
 
 
-def test_what_cannot_be_meant_is_refused(clustered: Callable[..., None]) -> None:
+def test_invalid_resource_group_requests_are_rejected(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         groups, a = Groups(world), DEFAULT_RESOURCE_GROUP
         calls = groups.calls
@@ -290,7 +290,7 @@ def test_what_cannot_be_meant_is_refused(clustered: Callable[..., None]) -> None
     clustered(scenario)
 
 
-def test_a_new_lead_leaves_every_segment_where_it_is(clustered: Callable[..., None]) -> None:
+def test_new_leader_keeps_segment_placement(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = Client(cast("Any", world), "c")
         await client.create(load=False, shard_count=1)
@@ -311,8 +311,8 @@ def test_a_new_lead_leaves_every_segment_where_it_is(clustered: Callable[..., No
     clustered(scenario, query=4, streaming=2, coordinators=2, compacts=False)
 
 
-def test_a_new_lead_knows_how_heavy_nodes_are(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It looks at one collection after the other, and evens out nothing by the first of them alone."""
+def test_new_leader_knows_node_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader visits collections one at a time and must not rebalance based on the first alone."""
     monkeypatch.setattr("elanus.nodes.coordinator.balance.placement.SEGMENT_WEIGHT", 1)
     monkeypatch.setattr("elanus.nodes.coordinator.balance.segment_balancer.SEGMENT_WEIGHT", 1)
     monkeypatch.setattr("elanus.nodes.coordinator.leader.PLACEMENTS_MAX", 1)
@@ -325,7 +325,7 @@ def test_a_new_lead_knows_how_heavy_nodes_are(monkeypatch: pytest.MonkeyPatch) -
                 await client.insert(rows(range(number * row_count, (number + 1) * row_count)))
                 await client.flush()
             await client.load()
-        await world.join("data")  # Whoever comes has every collection looked at.
+        await world.join("data")  # A joining node triggers a check of every collection.
         await world.sleep(10)
         before = world.holders()
         await world.kill(world.active)

@@ -1,4 +1,4 @@
-"""A right that was taken away is used at no proxy once whoever took it was answered; and the rule is needed."""
+"""Once a revocation has returned, no proxy honours the privilege. Mutants show that each rule is needed."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def allows(proxy: Proxy) -> bool:
 
 
 async def change(world: ClusterWorld, change: CreateUser | DropUser) -> None:
-    """By whichever coordinator leads, again and again until one has done it."""
+    """Apply the change through the current leader, retrying until it succeeds."""
     while True:
         try:
             leading = cast("Coordinator", world.members[world.active].process.coordinator)
@@ -47,11 +47,11 @@ async def change(world: ClusterWorld, change: CreateUser | DropUser) -> None:
 
 
 async def revoke(world: ClusterWorld, trouble: Trouble) -> None:
-    """Give a right, take it away in some trouble, and see who still goes by it."""
+    """Grant a privilege, revoke it under a fault, and check that no proxy still honours it."""
     await change(world, CreateUser(user=ADA))
     while not all(allows(proxy) for proxy in proxies(world).values()):
         await world.sleep(0.1)
-    await world.sleep(UNHEARD_S_MAX + 1.0)  # Who has led for so long waits only for those it knows of.
+    await world.sleep(UNHEARD_S_MAX + 1.0)  # After this long, a leader waits only for the proxies it knows.
     allowed_s: dict[str, float] = {}
 
     async def look() -> None:
@@ -72,34 +72,34 @@ async def revoke(world: ClusterWorld, trouble: Trouble) -> None:
 
 
 async def calm(world: ClusterWorld) -> None:
-    """Nothing is wrong."""
+    """Inject no fault."""
 
 
 async def cut_off(world: ClusterWorld) -> None:
-    """A proxy reaches no coordinator."""
+    """Partition a proxy from the coordinators."""
     world.cut("proxy 2", "coordinator 1", "coordinator 2")
 
 
 async def left_alone(world: ClusterWorld) -> None:
-    """A proxy reaches nobody, and is taken off the list of nodes."""
+    """Isolate a proxy completely, so that it loses its membership."""
     world.cut("proxy 2", "coordinator 1", "coordinator 2", "meta")
     await world.sleep(5.0)
 
 
 async def unlisted(world: ClusterWorld) -> None:
-    """A proxy is taken off the list of nodes, and still asks the coordinator."""
+    """Remove a proxy's membership while it still polls the coordinator."""
     world.cut("proxy 2", "meta")
     await world.sleep(5.0)
 
 
 async def another_leads(world: ClusterWorld) -> None:
-    """A proxy is cut off, and then the coordinator that had told it its rights dies."""
+    """Partition a proxy, then kill the coordinator that sent it the policy."""
     world.cut("proxy 2", "coordinator 1", "coordinator 2")
     await world.kill(world.active)
 
 
 async def unheard(world: ClusterWorld) -> None:
-    """A proxy asks, and hears nothing."""
+    """Drop the replies to a proxy's requests."""
     deaf = proxies(world)["proxy 2"]
     known: Any = deaf.access.coordinator
 
@@ -116,7 +116,7 @@ async def unheard(world: ClusterWorld) -> None:
 
 
 async def done_again(world: ClusterWorld) -> None:
-    """A proxy is cut off, and whoever takes the right away has no patience and asks a second time."""
+    """Partition a proxy, and let the revoking client time out and retry."""
     await cut_off(world)
     first = world.tasks.spawn(change(world, DropUser(user="ada")), name="the first time")
     await world.sleep(5.0)
@@ -127,12 +127,12 @@ TROUBLES = (calm, cut_off, left_alone, unlisted, another_leads, unheard, done_ag
 
 
 @pytest.mark.parametrize("trouble", TROUBLES, ids=lambda one: one.__name__)
-def test_nobody_uses_a_right_after_it_was_taken_away(trouble: Trouble) -> None:
+def test_revoked_privilege_is_never_honoured(trouble: Trouble) -> None:
     play_cluster(lambda world: revoke(world, trouble), OPTIONS, seed=7)
 
 
 async def anything(world: ClusterWorld, chance: random.Random) -> None:
-    """Ways are cut and mended, and coordinators die and come, as drawn."""
+    """Randomly cut and heal links, and kill and start coordinators."""
     for _ in range(chance.randint(1, 4)):
         proxy, other = chance.choice(("proxy 1", "proxy 2")), chance.choice(("coordinator 1", "coordinator 2", "meta"))
         leaders = [name for name in world.members if name.startswith("coordinator")]
@@ -148,7 +148,7 @@ async def anything(world: ClusterWorld, chance: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nobody_does_whatever_happens(seed: int) -> None:
+def test_revocation_holds_under_random_faults(seed: int) -> None:
     chance = random.Random(seed)
 
     async def scenario(world: ClusterWorld) -> None:
@@ -161,7 +161,7 @@ def test_nobody_does_whatever_happens(seed: int) -> None:
 
 
 class Trusting(Roles):
-    """Its proxies go by what they know for ever."""
+    """Mutant roles whose proxies cache the policy forever."""
 
     def proxy(self, *arguments: Any, **named: Any) -> Proxy:
         made = super().proxy(*arguments, **named)
@@ -169,7 +169,7 @@ class Trusting(Roles):
         return made
 
 
-def test_a_proxy_that_trusts_what_it_knows_breaks_the_rule() -> None:
+def test_mutant_proxy_without_policy_expiry_is_detected() -> None:
     with pytest.raises(AssertionError, match="still allowed"):
         play_cluster(lambda world: revoke(world, cut_off), OPTIONS, seed=7, make=Trusting)
 
@@ -182,15 +182,15 @@ FORGETFUL: dict[str, tuple[Trouble, Any, str, Any]] = {
 
 
 @pytest.mark.parametrize("fault", FORGETFUL)
-def test_a_coordinator_breaks_the_rule_that(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mutant_coordinator_is_detected(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     trouble, *instead = FORGETFUL[fault]
     monkeypatch.setattr(*instead)
     with pytest.raises(AssertionError, match="still allowed"):
         play_cluster(lambda world: revoke(world, trouble), OPTIONS, seed=7)
 
 
-def test_a_frozen_proxy_does_not_wake_with_old_rights() -> None:
-    """It asks, freezes, and goes on with an answer that is older than the change."""
+def test_resumed_proxy_does_not_use_stale_policy() -> None:
+    """The proxy requests the policy, is paused, and resumes with a reply that predates the change."""
 
     async def scenario(world: ClusterWorld) -> None:
         await change(world, CreateUser(user=ADA))

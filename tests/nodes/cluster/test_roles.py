@@ -1,4 +1,4 @@
-"""A cluster of processes, one role each, in virtual time: what survives whose death."""
+"""Failover of each role in a simulated cluster with one role per process."""
 
 from __future__ import annotations
 
@@ -41,13 +41,15 @@ from tests.nodes.node_calls import Client, refused, row, rows
 pytestmark = pytest.mark.slow
 
 PACE_S = 0.05
-"""Of clients that write or read all the time: whoever waits is late by more than this."""
+"""Interval between requests of the background clients; any stall is longer than this."""
 
 
 @pytest.fixture
 def clustered() -> Callable[..., None]:
-    """Plays a scenario, then checks all invariants; keywords are `ClusterOptions`. What roles tell one another passes
-    the codec, as in every cluster."""
+    """Return a runner that plays a scenario and checks all invariants; keywords are `ClusterOptions`.
+
+    Calls between roles go through the codec, as in a real cluster.
+    """
 
     def start(scenario: Callable[[ClusterWorld], Any], *, seed: int = 0, **options: Any) -> None:
         play_cluster(scenario, ClusterOptions(**options), seed=seed, check=check_all)
@@ -73,9 +75,9 @@ def test_a_cluster_serves(clustered: Callable[..., None]) -> None:
     clustered(scenario)
 
 
-# --- query nodes without what they should hold ----------------------------------------------------------------------
-def test_a_query_node_fetches_what_it_lacks_when_it_is_first_asked(clustered: Callable[..., None]) -> None:
-    """No coordinator is there to notice; deletes of after the flush are seen all the same."""
+# --- query nodes with missing segments ---
+def test_query_node_loads_missing_segments_on_first_read(clustered: Callable[..., None]) -> None:
+    """This needs no coordinator, and deletes issued after the flush still apply."""
 
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -107,7 +109,7 @@ def test_a_query_node_fetches_what_it_lacks_when_it_is_first_asked(clustered: Ca
 
 # --- owners ---------------------------------------------------------------------------------------------------------
 class Load:
-    """Clients that insert one row after another and check that each is there, and stays."""
+    """Clients that insert rows one at a time and verify that each is visible and stays so."""
 
     def __init__(self, world: ClusterWorld, client: Client) -> None:
         self._world = world
@@ -137,13 +139,13 @@ class Load:
             await self._world.sleep(PACE_S)
 
     async def check(self) -> None:
-        """Exactly what was acknowledged is there, and perhaps what is unknown."""
+        """Assert that all acknowledged rows exist, and that any other row had an unknown outcome."""
         found = {one for one in await self._client.ids() if one >= 1000}
         assert self.acknowledged <= found <= self.acknowledged | self.unknown
 
 
 async def under_load(world: ClusterWorld, client: Client, disturb: Callable[[], Awaitable[None]]) -> Load:
-    """Two clients write and one reads what is acknowledged while `disturb` runs."""
+    """Run two writers and one reader of acknowledged rows while `disturb` runs."""
     load = Load(world, client)
     running = [asyncio.ensure_future(load.run()) for _ in range(2)]
     await world.sleep(0.5)
@@ -155,7 +157,7 @@ async def under_load(world: ClusterWorld, client: Client, disturb: Callable[[], 
     return load
 
 
-def test_the_death_of_an_owner_loses_nothing_and_is_mended_soon(clustered: Callable[..., None]) -> None:
+def test_owner_failover_is_fast_and_loses_nothing(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create(shard_count=2)
@@ -174,7 +176,7 @@ def test_the_death_of_an_owner_loses_nothing_and_is_mended_soon(clustered: Calla
     clustered(scenario)
 
 
-def test_a_sleeper_that_wakes_has_lost_its_channels(clustered: Callable[..., None]) -> None:
+def test_paused_owner_is_fenced_when_it_resumes(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create()
@@ -188,7 +190,7 @@ def test_a_sleeper_that_wakes_has_lost_its_channels(clustered: Callable[..., Non
         await world.sleep(6)
         assert world.members[old].process.streaming is node
         await client.insert(rows(range(5, 8)))
-        # Nobody has told it: it still takes itself for the owner, and can neither read nor write.
+        # The node still believes it is the owner, but can neither read nor write.
         assert node.is_open(pchannel_of(vchannel))
         await refused(node.query(count_of(vchannel)), UnavailableError)
         world.mend(old, "meta", *others)
@@ -203,8 +205,10 @@ def test_a_sleeper_that_wakes_has_lost_its_channels(clustered: Callable[..., Non
     clustered(scenario, pchannel_count=1)
 
 
-def test_an_owner_cut_off_from_the_coordinator_only_loses_its_channels(clustered: Callable[..., None]) -> None:
-    """Its lease lives on, clients reach it, and it gets no timestamps: without a move nothing would ever be written."""
+def test_owner_partitioned_from_coordinator_loses_its_channels(clustered: Callable[..., None]) -> None:
+    """Its lease is alive and clients reach it, but it gets no timestamps, so writes would stall unless the channel
+    moves.
+    """
 
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -227,8 +231,8 @@ def test_an_owner_cut_off_from_the_coordinator_only_loses_its_channels(clustered
     clustered(scenario, pchannel_count=1)
 
 
-def test_an_owner_waits_for_timestamps_while_its_log_is_opened_again(clustered: Callable[..., None]) -> None:
-    """A write that was taken under one handle of the log is appended under the next: the one before is fenced."""
+def test_write_waiting_for_timestamps_survives_wal_reopen(clustered: Callable[..., None]) -> None:
+    """A write accepted under one WAL handle is appended under the next, because the first is fenced."""
 
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -253,8 +257,8 @@ def test_an_owner_waits_for_timestamps_while_its_log_is_opened_again(clustered: 
     clustered(scenario, pchannel_count=1)
 
 
-def test_an_owner_that_let_go_of_its_channel_gets_it_back(clustered: Callable[..., None]) -> None:
-    """Whatever the reason: as long as its lease lives nobody else would be given the channel."""
+def test_owner_that_closed_its_channel_gets_it_back(clustered: Callable[..., None]) -> None:
+    """While its lease is alive, no other node would be assigned the channel."""
 
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -271,8 +275,8 @@ def test_an_owner_that_let_go_of_its_channel_gets_it_back(clustered: Callable[..
     clustered(scenario, pchannel_count=1)
 
 
-def test_a_channel_that_may_have_been_given_away_gets_a_new_term(clustered: Callable[..., None]) -> None:
-    """The record that gives it to a node that just came is written, the answer lost, and the node leaves again."""
+def test_channel_with_unknown_assignment_outcome_gets_new_term(clustered: Callable[..., None]) -> None:
+    """The assignment to a new node is committed, the reply is lost, and the node leaves again."""
 
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -290,7 +294,7 @@ def test_a_channel_that_may_have_been_given_away_gets_a_new_term(clustered: Call
     clustered(scenario, streaming=1, pchannel_count=2)
 
 
-def test_a_node_follows_a_channel_that_it_takes_itself_to_own(clustered: Callable[..., None]) -> None:
+def test_stale_owner_can_become_follower(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create()
@@ -311,9 +315,8 @@ def test_a_node_follows_a_channel_that_it_takes_itself_to_own(clustered: Callabl
     clustered(scenario, pchannel_count=1)
 
 
-def test_a_flush_is_told_of_its_commit_after_it_serves_a_later_manifest(clustered: Callable[..., None]) -> None:
-    """The coordinator may see a commit, merge what came of it, and have the owner serve that, all before the owner is
-    answered."""
+def test_flush_commit_reply_arrives_after_newer_manifest(clustered: Callable[..., None]) -> None:
+    """The coordinator may see the commit, merge its segment and push the result before the owner gets the reply."""
 
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
@@ -371,7 +374,7 @@ def counts(world: ClusterWorld) -> list[int]:
 
 
 async def owned(world: ClusterWorld) -> tuple[str, StreamingNode]:
-    """The channel of the only shard, and the node that owns it."""
+    """Return the only shard's channel and its owner."""
     (vchannel,) = await shards_of(world)
     name = pchannel_of(vchannel)
     node = world.members[world.owner(name)].process.streaming
@@ -417,7 +420,7 @@ def test_a_standby_takes_over_and_owners_stay(clustered: Callable[..., None]) ->
     clustered(scenario, coordinators=2)
 
 
-def test_a_deposed_coordinator_changes_nothing_and_stands_again(clustered: Callable[..., None]) -> None:
+def test_former_leader_changes_nothing_and_becomes_standby(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create()
@@ -458,7 +461,9 @@ async def owners_of(world: ClusterWorld) -> list[Stored[Pchannel]]:
     return [stored(Pchannel, item) for item in items if item.key.endswith("/owner")]
 
 
-def test_without_a_coordinator_reads_go_on_and_writes_until_the_window_ends(clustered: Callable[..., None]) -> None:
+def test_without_coordinator_reads_continue_and_writes_last_one_timestamp_window(
+    clustered: Callable[..., None],
+) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create()
@@ -483,7 +488,7 @@ def test_without_a_coordinator_reads_go_on_and_writes_until_the_window_ends(clus
 
 # --- query nodes ----------------------------------------------------------------------------------------------------
 async def sealed(client: Client, flushes: int, shards: int = 1) -> None:
-    """A collection of 10 rows for each segment, some deleted; each shard has a segment of each flush."""
+    """Create a collection with 10 rows per segment, some deleted, and one segment per shard and flush."""
     await client.create(load=False, shard_count=shards)
     count = 10 * shards
     for number in range(flushes):
@@ -497,7 +502,7 @@ def spread(world: ClusterWorld) -> list[int]:
 
 
 class Reads:
-    """A client that reads all the time and counts what went wrong."""
+    """A client that reads continuously and counts failures."""
 
     def __init__(self, world: ClusterWorld, client: Client, expected: list[int]) -> None:
         self._world = world
@@ -569,7 +574,7 @@ def test_segments_of_a_dead_query_node_are_loaded_by_others(clustered: Callable[
     clustered(scenario, compacts=False)
 
 
-def test_a_shard_lies_on_one_query_node(clustered: Callable[..., None]) -> None:
+def test_small_shard_is_placed_on_one_query_node(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await sealed(client, 3, shards=2)
@@ -608,7 +613,7 @@ def test_segments_are_balanced_over_query_nodes_that_come_and_go(clustered: Call
     clustered(scenario, query=1, compacts=False)
 
 
-def test_a_new_coordinator_leaves_segments_where_they_lie(clustered: Callable[..., None]) -> None:
+def test_new_coordinator_does_not_move_segments(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await sealed(client, 4)
@@ -649,7 +654,7 @@ def test_more_replicas_than_nodes_are_refused(clustered: Callable[..., None]) ->
 
 # --- data nodes -----------------------------------------------------------------------------------------------------
 class SlowData(DataNode):
-    """Takes five seconds for everything."""
+    """A data node on which every task takes five seconds."""
 
     begun = 0
 
@@ -660,13 +665,13 @@ class SlowData(DataNode):
 
 
 class SlowRoles(Roles):
-    """With such data nodes."""
+    """Roles with `SlowData` nodes."""
 
     def data(self) -> DataNode:
         return SlowData(self.context.runtime, self.context.objects, 1)
 
 
-def test_builds_run_side_by_side_and_again_when_their_node_dies() -> None:
+def test_index_builds_run_concurrently_and_retry_after_node_failure() -> None:
     async def scenario(world: ClusterWorld) -> None:
         SlowData.begun = 0
         client = client_of(world)
@@ -679,7 +684,7 @@ def test_builds_run_side_by_side_and_again_when_their_node_dies() -> None:
         begun_s = world.clock.monotonic_s()
         await world.kill("data 1")
         await client.wait_indexed()
-        # The other one was building; the dead one's lease ends, then its task takes five seconds more.
+        # The other node was busy; the dead node's lease expires, then its task takes five more seconds.
         assert world.clock.monotonic_s() - begun_s < 5 + 5 + 3
         assert SlowData.begun == 3
         await client.load()
@@ -695,7 +700,7 @@ def following(world: ClusterWorld, pchannel: str) -> list[str]:
     return [name for name, node in nodes if node is not None and node.is_following(pchannel)]
 
 
-def test_a_follower_serves_what_the_owner_does(clustered: Callable[..., None]) -> None:
+def test_follower_returns_same_results_as_owner(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create(load=False)
@@ -782,8 +787,8 @@ def test_writes_under_load_survive_the_promotion_of_a_follower(clustered: Callab
 
 
 # --- placement ------------------------------------------------------------------------------------------------------
-def test_segments_that_nobody_wants_are_released(clustered: Callable[..., None]) -> None:
-    """What a query node held when it was given up, and was let go meanwhile; and what a lead before had loaded."""
+def test_unneeded_segments_are_released(clustered: Callable[..., None]) -> None:
+    """Covers segments dropped while their query node was considered dead, and segments loaded by a former leader."""
 
     async def scenario(world: ClusterWorld) -> None:
         client, other = client_of(world), client_of(world, "d")
@@ -810,7 +815,7 @@ def test_segments_that_nobody_wants_are_released(clustered: Callable[..., None])
 
 
 class Counting(QueryNode):
-    """Counts its loads."""
+    """A query node that counts load calls."""
 
     calls = 0
 
@@ -842,7 +847,7 @@ def test_many_segments_are_loaded_in_few_calls() -> None:
 
 
 class Unloadable(QueryNode):
-    """Fails to load until it is told otherwise."""
+    """A query node whose loads fail until the fault is cleared."""
 
     fails = True
 
@@ -857,7 +862,7 @@ class UnloadableRoles(Roles):
         return Unloadable(self.context.runtime, self.context.objects, self.execution)
 
 
-def test_trouble_is_told_once_and_others_are_placed_meanwhile() -> None:
+def test_load_failure_is_logged_once_and_does_not_block_placement() -> None:
     told: list[Event] = []
 
     class Telling(UnloadableRoles):
@@ -884,8 +889,8 @@ def test_trouble_is_told_once_and_others_are_placed_meanwhile() -> None:
     play_cluster(scenario, ClusterOptions(compacts=False), make=Telling, check=check_all)
 
 
-# --- definitions ----------------------------------------------------------------------------------------------------
-def test_definitions_leave_few_snapshots_of_the_catalog(clustered: Callable[..., None]) -> None:
+# --- DDL ---
+def test_ddl_burst_writes_few_catalog_checkpoints(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         for number in range(12):
             await client_of(world, f"c{number}").create(load=False)
@@ -900,7 +905,7 @@ def test_definitions_leave_few_snapshots_of_the_catalog(clustered: Callable[...,
     clustered(scenario)
 
 
-def test_the_next_lead_writes_the_snapshot_that_the_last_one_owed(clustered: Callable[..., None]) -> None:
+def test_new_leader_writes_pending_catalog_checkpoint(clustered: Callable[..., None]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create(load=False)
@@ -915,7 +920,7 @@ def test_the_next_lead_writes_the_snapshot_that_the_last_one_owed(clustered: Cal
 
 
 async def collections_in_snapshot(world: ClusterWorld) -> int:
-    """How many the newest snapshot has, which must be those that there are."""
+    """Return the number of collections in the newest catalog checkpoint, which must match the catalog."""
     newest = (await world.objects.list(paths.CATALOG_PREFIX))[-1]
     snapshot = decode(CatalogSnapshot, await world.objects.get(newest), newest)
     stored_now = {item.key: item.value for item in await world.meta.range(COLLECTIONS)}

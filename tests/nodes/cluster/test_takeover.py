@@ -1,4 +1,4 @@
-"""Owners that are superseded, and DDL whose coordinator dies at any step."""
+"""Fencing of superseded channel owners, and DDL whose coordinator crashes at any step."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.nodes.node_calls import Client, refused, row, rows, run
 
 
 async def second_owner(world: World, pchannel: str) -> StreamingNode:
-    """Another streaming node that takes the channel over; the first one is not told."""
+    """Start a streaming node that takes over the channel without notifying the first owner."""
     process = world.process
     limits = StreamingLimits(
         growing_bytes_max=1 << 26,
@@ -48,7 +48,7 @@ async def second_owner(world: World, pchannel: str) -> StreamingNode:
     return node
 
 
-def test_a_superseded_owner_neither_answers_nor_writes() -> None:
+def test_superseded_owner_can_neither_read_nor_write() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -69,7 +69,7 @@ def test_a_superseded_owner_neither_answers_nor_writes() -> None:
         locations = {entry.segment_id: (1,) for entry in served.segments}
         await new.set_target(ShardTarget(manifest=served, loaded=True, locations=locations))
         assert (await new.query(strong)).row_count == 6
-        # What the old owner would seal now is refused as a whole.
+        # The old owner's flush is rejected as a whole.
         await old.flush(vchannel)
         await world.sleep(5)
         manifest = (await world.process.leader.placement.shard(vchannel)).manifest  # type: ignore[union-attr]
@@ -111,8 +111,8 @@ async def _alias(client: Client) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [_create, _drop, _create_partition, _drop_partition, _alias])
-def test_ddl_killed_at_any_step_is_carried_to_its_end_or_never_was(change: Callable[[Client], Awaitable[None]]) -> None:
-    """Killed after ever more steps of the loop, from the first to long after the answer."""
+def test_ddl_is_atomic_under_crash_at_any_step(change: Callable[[Client], Awaitable[None]]) -> None:
+    """Crashes after a growing number of event loop steps, from the first until long after the reply."""
     for steps in (*range(0, 150, 9), 200, 300):
 
         async def scenario(world: World, steps: int = steps) -> None:
@@ -134,7 +134,7 @@ def test_ddl_killed_at_any_step_is_carried_to_its_end_or_never_was(change: Calla
 
 
 async def check_after(world: World, client: Client) -> None:
-    """The catalog names whole things only, and all of them serve."""
+    """Assert that the catalog lists only complete objects and that all of them serve."""
     listed = {one.name for one in await world.proxy.list_collections(ListCollectionsRequest())}
     for name in listed:
         one = Client(world, name)
@@ -155,7 +155,7 @@ async def check_after(world: World, client: Client) -> None:
     await world.proxy.collection_row_count(CollectionRequest(collection="c"))
 
 
-def test_a_collection_killed_while_its_index_is_built_gets_it_later() -> None:
+def test_index_build_resumes_after_crash() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(index_type="HNSW")
@@ -174,7 +174,7 @@ def test_a_collection_killed_while_its_index_is_built_gets_it_later() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [_create, _drop, _create_partition, _drop_partition, _alias])
-def test_ddl_whose_caller_goes_away_is_carried_to_its_end(change: Callable[[Client], Awaitable[None]]) -> None:
+def test_ddl_completes_when_caller_cancels(change: Callable[[Client], Awaitable[None]]) -> None:
     for steps in range(1, 80, 8):
 
         async def scenario(world: World, steps: int = steps) -> None:

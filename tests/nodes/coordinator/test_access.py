@@ -1,4 +1,4 @@
-"""Access control over the lives of a coordinator: what was answered stays, and grants go with their collection."""
+"""RBAC across coordinator restarts: acknowledged changes persist, and grants follow their collection."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ READER = (
 )
 
 
-def test_access_control_begins_without_a_record_and_outlives_crashes(composed: Any) -> None:
+def test_policy_starts_without_record_and_survives_crashes(composed: Any) -> None:
     async def scenario(world: World) -> None:
         frontend = world.proxy
         assert await frontend.policy() == FIRST_POLICY
@@ -55,7 +55,7 @@ def test_access_control_begins_without_a_record_and_outlives_crashes(composed: A
     composed(scenario)
 
 
-def test_grants_follow_a_collection_and_go_with_it(composed: Any) -> None:
+def test_grants_follow_rename_and_are_removed_on_drop(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client, frontend = Client(world), world.proxy
         await client.create()
@@ -80,7 +80,7 @@ def test_grants_follow_a_collection_and_go_with_it(composed: Any) -> None:
     composed(scenario)
 
 
-def test_a_grant_for_each_of_many_collections_fits(composed: Any) -> None:
+def test_policy_holds_grants_for_many_collections(composed: Any) -> None:
     async def scenario(world: World) -> None:
         grants = tuple(
             Grant(role="reader", object_type="Collection", object_name=f"c{number}", privilege="Search")

@@ -1,4 +1,4 @@
-"""Passes of clustering end soon, rewrite no more than they must, and leave few segments to a filter."""
+"""Clustering compaction converges quickly, rewrites little, and lets filters prune most segments."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from elanus.nodes.coordinator.jobs.clustering_compaction import (
 FIELD_ID = 100
 ROWS = 500
 Part = npt.NDArray[Any]
-"""The values of a segment, in order."""
+"""The sorted values of a segment."""
 
 
 def entry(number: int, values: Part, clustered_by: int = 0) -> SegmentEntry:
@@ -34,7 +34,7 @@ def entry(number: int, values: Part, clustered_by: int = 0) -> SegmentEntry:
 
 
 class Store:
-    """Segments that are dealt out as data nodes do it."""
+    """A model of segments, repartitioned the way data nodes do it."""
 
     def __init__(self, parts: list[Part]) -> None:
         self.parts = dict(enumerate(np.sort(part) for part in parts))
@@ -45,7 +45,7 @@ class Store:
         self.indexed_in_vain = 0
 
     def cluster(self) -> int:
-        """All passes; how many."""
+        """Run all passes and return their number."""
         for passes in range(PASSES_MAX):
             plans = plan_pass(self.manifest, Order(FIELD_ID), 10 * ROWS)
             if not plans:
@@ -70,7 +70,7 @@ class Store:
         self.manifest = msgspec.structs.replace(self.manifest, segments=(*kept, *made))
 
     def opened(self, share: float) -> float:
-        """The share of segments that hold values of so many neighbouring rows, on average."""
+        """Return the average fraction of segments that a range covering `share` of the rows touches."""
         values = np.sort(np.concatenate(list(self.parts.values())))
         width = int(share * len(values))
         starts = np.linspace(0, len(values) - width - 1, 200).astype(int)
@@ -89,14 +89,14 @@ def test_a_filter_opens_few_segments(count: int, passes: int) -> None:
     assert store.indexed_in_vain <= 0.1 * count
 
 
-def test_values_that_come_in_order_are_rewritten_once() -> None:
+def test_nearly_sorted_values_are_rewritten_once() -> None:
     chance = np.random.default_rng(1)
     store = Store([number + 1.5 * chance.random(ROWS) for number in range(64)])
     assert store.cluster() <= 3
     assert store.opened(0.01) <= 0.035 and store.rewritten <= 100
 
 
-def test_what_is_added_later_concerns_few() -> None:
+def test_new_segment_causes_few_rewrites() -> None:
     chance = np.random.default_rng(2)
     store = Store([chance.integers(0, 10_000, ROWS) for _ in range(64)])
     store.cluster()
@@ -108,6 +108,6 @@ def test_what_is_added_later_concerns_few() -> None:
     assert len(store.parts) == before + 1 and store.rewritten <= 2 * GROUP_SEGMENTS_MAX
 
 
-def test_one_value_in_many_segments_ends_too() -> None:
+def test_converges_when_one_value_spans_many_segments() -> None:
     store = Store([np.full(ROWS, number % 2) for number in range(40)])
     assert store.cluster() <= 3

@@ -1,4 +1,4 @@
-"""Files that no manifest ever named: of writers that died, or gave up, between writing and committing."""
+"""Garbage collection of orphan files, left by writers that failed between writing and committing."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def client_of(world: ClusterWorld) -> Client:
 
 
 async def unnamed(world: ClusterWorld) -> list[str]:
-    """Files that neither the committed manifest of their shard nor the one before names."""
+    """Return the files that neither a shard's current manifest nor the previous one references."""
     runtime = world.process.runtime
     named: set[str] = set()
     for stored in await fetch_all(world.meta, ShardPointer, SHARDS):
@@ -56,13 +56,13 @@ async def unnamed(world: ClusterWorld) -> list[str]:
     return [key for key in await world.objects.list(paths.COLLECTIONS_PREFIX) if key not in named]
 
 
-# --- what a name tells ----------------------------------------------------------------------------------------------
+# --- fencing tokens in file names ---
 def file_of(right: paths.Right | None, unique: str = "ab") -> str:
     token = unique if right is None else right.token(unique)
     return paths.scalars(paths.segment_folder(7, SHARD, 1, token))
 
 
-def test_a_file_is_garbage_only_when_the_right_to_commit_it_is_gone() -> None:
+def test_file_is_garbage_only_after_its_fencing_token_is_stale() -> None:
     owner, lead = paths.owner_of_term, paths.coordinator_of_lead
     stock = Stock(term=5, lead=9, version=3, given_up={lead(9).token("cd")})
     gone = [file_of(owner(4)), file_of(owner(1)), file_of(lead(8)), file_of(lead(9), "cd")]
@@ -79,7 +79,7 @@ def test_a_file_is_garbage_only_when_the_right_to_commit_it_is_gone() -> None:
 # --- writers that die -----------------------------------------------------------------------------------------------
 @pytest.mark.slow
 @pytest.mark.parametrize("codec", [False, True], ids=["direct", "codec"])
-def test_what_owners_left_that_died_while_they_flushed_is_collected(codec: bool) -> None:
+def test_orphans_of_crashed_flush_are_collected(codec: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create(shard_count=2)
@@ -96,7 +96,7 @@ def test_what_owners_left_that_died_while_they_flushed_is_collected(codec: bool)
             await world.sleep(4)
         assert left, "no death fell between writing and committing"
         await client.flush()
-        # A last term for both channels: what their owners wrote in vain before goes.
+        # Start a final term on both channels, so that the earlier owners' orphans are collected.
         await world.kill("streaming 1")
         await world.kill("streaming 2")
         await world.join("streaming")
@@ -108,7 +108,7 @@ def test_what_owners_left_that_died_while_they_flushed_is_collected(codec: bool)
 
 
 class Hesitant(DataNode):
-    """Writes, and takes its time before it says so."""
+    """A data node that writes its output and delays the reply."""
 
     wrote = 0
 
@@ -126,7 +126,7 @@ class HesitantRoles(Roles):
 
 
 async def flushed_twice(world: ClusterWorld, begun: Callable[[], bool]) -> Client:
-    """A collection of two segments, whose first compaction has begun."""
+    """Create a collection with two segments and wait until its first compaction starts."""
     client = client_of(world)
     await client.create()
     for turn in range(2):
@@ -138,7 +138,7 @@ async def flushed_twice(world: ClusterWorld, begun: Callable[[], bool]) -> Clien
 
 
 async def compacting(world: ClusterWorld) -> Client:
-    """A collection whose first compaction is written and not yet committed."""
+    """Create a collection whose first compaction is written but not yet committed."""
     Hesitant.wrote = 0
     client = await flushed_twice(world, lambda: Hesitant.wrote > 0)
     assert await unnamed(world)
@@ -155,7 +155,7 @@ def kill_the_coordinator(world: ClusterWorld) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", [kill_the_data_node, kill_the_coordinator])
-def test_what_a_task_left_that_nobody_commits_is_collected(victim: Callable[[ClusterWorld], str]) -> None:
+def test_output_of_uncommitted_task_is_collected(victim: Callable[[ClusterWorld], str]) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = await compacting(world)
         await world.kill(victim(world))
@@ -170,7 +170,7 @@ def test_what_a_task_left_that_nobody_commits_is_collected(victim: Callable[[Clu
 
 
 @pytest.mark.slow
-def test_a_drop_takes_with_it_what_its_tasks_write_meanwhile() -> None:
+def test_drop_collects_output_of_running_tasks() -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = await compacting(world)
         await client.drop()
@@ -181,7 +181,7 @@ def test_a_drop_takes_with_it_what_its_tasks_write_meanwhile() -> None:
 
 
 class SleepyStore:
-    """A way to the objects on which the first put takes half a minute."""
+    """An object store whose first put takes 30 seconds."""
 
     puts = 0
 
@@ -204,7 +204,7 @@ class SleepyRoles(Roles):
 
 
 async def dropped_under_a_later_lead(world: ClusterWorld) -> list[str]:
-    """A collection is dropped while a task of an earlier coordinator sleeps; what that task has written afterwards."""
+    """Drop a collection while a former leader's task is stalled, and return the files that the task then writes."""
     SleepyStore.puts = 0
     client = await flushed_twice(world, lambda: SleepyStore.puts > 0)
     await world.kill(world.active)
@@ -219,7 +219,7 @@ async def dropped_under_a_later_lead(world: ClusterWorld) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("codec", [False, True], ids=["direct", "codec"])
-def test_what_a_task_writes_for_a_collection_that_a_later_coordinator_dropped_is_collected(codec: bool) -> None:
+def test_late_task_output_for_collection_dropped_by_new_leader_is_collected(codec: bool) -> None:
     async def scenario(world: ClusterWorld) -> None:
         await dropped_under_a_later_lead(world)
         foreign = paths.scalars(paths.segment_folder(3, SHARD, 1, paths.coordinator_of_lead(1).token("ab")))
@@ -232,7 +232,7 @@ def test_what_a_task_writes_for_a_collection_that_a_later_coordinator_dropped_is
 
 
 @pytest.mark.slow
-def test_marks_of_dropped_collections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dropped_collection_markers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage_collector, "DROPPED_MAX", 2)
 
     async def scenario(world: ClusterWorld) -> None:
@@ -249,10 +249,10 @@ def test_marks_of_dropped_collections_are_bounded(monkeypatch: pytest.MonkeyPatc
     play_cluster(scenario, ClusterOptions(coordinators=2, pchannel_count=1))
 
 
-# --- when it must not -----------------------------------------------------------------------------------------------
+# --- when nothing may be collected ---
 @pytest.mark.slow
 @pytest.mark.parametrize("sign", ["term", "lead", "version"])
-def test_nothing_is_collected_where_the_meta_store_looks_older_than_the_files(sign: str) -> None:
+def test_nothing_is_collected_if_meta_store_is_older_than_files(sign: str) -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = client_of(world)
         await client.create()
@@ -283,7 +283,7 @@ def test_nothing_is_collected_where_the_meta_store_looks_older_than_the_files(si
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sign", ["lead", "catalog"])
-def test_nothing_of_a_dropped_collection_is_collected_where_the_meta_store_looks_older(sign: str) -> None:
+def test_dropped_collection_is_not_collected_if_meta_store_is_older(sign: str) -> None:
     async def scenario(world: ClusterWorld) -> None:
         left = set(await dropped_under_a_later_lead(world))
         (mark,) = await fetch_all(world.meta, Dropped, DROPPED)
@@ -308,11 +308,11 @@ def test_nothing_of_a_dropped_collection_is_collected_where_the_meta_store_looks
 
 
 @pytest.mark.slow
-def test_what_a_living_writer_has_not_committed_yet_stays() -> None:
+def test_uncommitted_files_of_live_writer_are_kept() -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = await compacting(world)
         before = await unnamed(world)
-        # Both channels' owners change while the task is under way: its right is the coordinator's.
+        # Both channels change owner during the task, whose fencing token is the coordinator's.
         await world.kill(world.owner("elanus-dml_0"))
         await world.sleep(10)
         assert set(before) <= set(await unnamed(world))

@@ -1,4 +1,4 @@
-"""Which query node belongs to which resource group, against all the ways there are."""
+"""Assignment of query nodes to resource groups, checked against exhaustive search."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ BEFORE = st.dictionaries(st.integers(1, 9), st.sampled_from(NAMES), max_size=9)
 
 
 def needs_met(groups: dict[str, ResourceGroupConfig], nodes: dict[int, dict[str, str]], placed: dict[int, str]) -> int:
-    """How many of the nodes that the groups ask for they have."""
+    """Return how many of the nodes that the groups request they have."""
     fitting = Counter(name for node, name in placed.items() if accepts(groups[name], nodes[node]))
     return sum(min(fitting[name], config.node_count_min) for name, config in groups.items())
 
 
 @settings(deadline=None)
 @given(CONFIGS, NODES, BEFORE)
-def test_as_many_needs_are_met_as_can_be(
+def test_assignment_satisfies_as_many_requests_as_possible(
     groups: dict[str, ResourceGroupConfig], nodes: dict[int, dict[str, str]], before: dict[int, str]
 ) -> None:
     placed = group_nodes(groups, nodes, before)
@@ -76,7 +76,7 @@ def test_limits_and_labels_hold_and_the_default_group_takes_the_rest(
 
 @settings(deadline=None)
 @given(CONFIGS, NODES, BEFORE)
-def test_what_lies_well_stays(
+def test_valid_assignment_is_stable(
     groups: dict[str, ResourceGroupConfig], nodes: dict[int, dict[str, str]], before: dict[int, str]
 ) -> None:
     placed = group_nodes(groups, nodes, before)
@@ -89,7 +89,7 @@ def test_what_lies_well_stays(
         assert placed == {node: before[node] for node in nodes}
 
 
-def test_a_missing_node_comes_from_where_the_rules_say() -> None:
+def test_missing_node_is_taken_according_to_transfer_rules() -> None:
     nodes: dict[int, dict[str, str]] = {number: {} for number in range(1, 8)}
     groups = {
         DEFAULT_RESOURCE_GROUP: DEFAULT_GROUP_CONFIG,
@@ -104,7 +104,7 @@ def test_a_missing_node_comes_from_where_the_rules_say() -> None:
 
 
 def test_a_node_with_the_wanted_label_is_exchanged_for_another() -> None:
-    """The only one that would do is needed elsewhere, where any other would do as well."""
+    """The only matching node is in a group that any other node could serve."""
     groups = {
         DEFAULT_RESOURCE_GROUP: DEFAULT_GROUP_CONFIG,
         "any": ResourceGroupConfig(node_count_min=1, node_count_max=1),

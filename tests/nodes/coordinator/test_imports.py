@@ -1,4 +1,4 @@
-"""Imports of files: all rows or none, once, whatever dies meanwhile, and nothing left behind."""
+"""Bulk import is atomic and exactly-once under crashes, and leaves no orphan files."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def _ended(world: World, job_id: int) -> ImportJobReply:
 
 
 async def _check_no_leftovers(world: World) -> None:
-    """Every file of a segment is named by its shard's manifest, or by the one before."""
+    """Assert that every segment file is referenced by its shard's current or previous manifest."""
     await world.settle()
     process = world.process
     named: set[str] = set()
@@ -81,7 +81,7 @@ async def _check_no_leftovers(world: World) -> None:
     assert {key for key in there if "/segments/" in key} - named == set()
 
 
-def test_rows_of_files_come_beside_those_that_are_there() -> None:
+def test_imported_rows_are_added_to_existing_rows() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=3)
@@ -103,11 +103,11 @@ def test_rows_of_files_come_beside_those_that_are_there() -> None:
 
 
 def _play(scenario: Any, seed: int = 0, **options: Any) -> None:
-    """Without the checks that hold every row against the log: these rows are not in it."""
+    """Play a scenario without the invariants that compare rows with the WAL, which imports bypass."""
     play(scenario, Options(codec=True, **options), seed=seed)
 
 
-def test_what_was_written_since_is_newer() -> None:
+def test_writes_after_import_start_take_precedence() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2)
@@ -141,7 +141,7 @@ def test_automatic_keys_and_partitions() -> None:
     _play(scenario)
 
 
-def test_a_wrong_row_ends_the_job_and_leaves_nothing() -> None:
+def test_invalid_row_fails_job_and_leaves_nothing() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -166,11 +166,11 @@ def test_a_wrong_row_ends_the_job_and_leaves_nothing() -> None:
 @pytest.mark.parametrize(
     ("text", "seconds"), [("", 0), ("300s", 300), ("1h30m", 5400), ("1.5m500ms", 90.5), (".5h", 1800)]
 )
-def test_times_are_read_as_go_writes_them(text: str, seconds: float) -> None:
+def test_timeouts_are_parsed_as_go_durations(text: str, seconds: float) -> None:
     assert timeout_s_of({"timeout": text}) == seconds
 
 
-def test_requests_that_are_refused() -> None:
+def test_invalid_import_requests_are_rejected() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -224,7 +224,7 @@ def test_a_kill_at_any_step_leaves_all_rows_or_none(seed: int) -> None:
 
 @pytest.mark.parametrize("shard_count", [1, 3])
 def test_a_large_file_becomes_several_segments(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two at a time, of rows that are in order and of others."""
+    """Imports two files at a time, one sorted and one not."""
     monkeypatch.setattr(files, "TABLE_PIECE_ROWS_MAX", 100)
     monkeypatch.setattr(imports, "BUFFER_BYTES_MAX", 16_000)
     ordered = rows(range(1500))
@@ -247,8 +247,8 @@ def test_a_large_file_becomes_several_segments(shard_count: int, monkeypatch: py
     _play(scenario, compacts=False)
 
 
-def test_a_file_that_changes_under_its_import_ends_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Vectors of Arrow's files are written from where they lie, after their checksum was taken."""
+def test_import_fails_if_file_changes_while_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Vectors in Arrow files are written without a copy, after their checksum was computed."""
     put, sink = PosixObjectStore.put, pa.BufferOutputStream()
     table = pa.Table.from_pylist(rows(range(20)))
     with pa.ipc.new_file(sink, table.schema) as writer:
@@ -272,7 +272,7 @@ def test_a_file_that_changes_under_its_import_ends_it(monkeypatch: pytest.Monkey
 
 
 class HeldNode(DataNode):
-    """Builds no index before it is let."""
+    """A data node that blocks index builds until released."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -289,7 +289,7 @@ class HeldRoles(Roles):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("waits", [True, False])
-def test_rows_are_seen_before_their_index_is_built_if_so_asked(waits: bool) -> None:
+def test_imported_rows_can_be_visible_before_index_is_built(waits: bool) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(index_type="HNSW")
@@ -308,7 +308,7 @@ def test_rows_are_seen_before_their_index_is_built_if_so_asked(waits: bool) -> N
     play(scenario, Options(codec=True), parts=HeldRoles)
 
 
-def test_an_import_is_older_than_what_empties_its_collection() -> None:
+def test_truncate_or_drop_supersedes_earlier_import() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -326,7 +326,7 @@ def test_an_import_is_older_than_what_empties_its_collection() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["data", "coordinator", "streaming"])
-def test_an_import_goes_on_where_a_process_of_a_cluster_died(role: str) -> None:
+def test_import_resumes_after_cluster_process_crash(role: str) -> None:
     chance = random.Random(role)
 
     async def scenario(world: ClusterWorld) -> None:

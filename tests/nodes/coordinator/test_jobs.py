@@ -1,4 +1,4 @@
-"""Background tasks side by side, and compactions that somebody asks for."""
+"""Scheduling of concurrent background tasks, and manual compaction."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ CLUSTERED = tuple(msgspec.structs.replace(field, is_clustering_key=field.name ==
 
 # --- short tasks beside long ones -----------------------------------------------------------------------------------
 class HeldNode(DataNode):
-    """Its long tasks go on until they are let go."""
+    """A data node whose long tasks block until released."""
 
     most_at_once = 0
     long_tasks = 0
@@ -109,7 +109,7 @@ def _node(world: World) -> HeldNode:
 
 @pytest.mark.slow
 def test_a_small_index_is_built_beside_long_work(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    # By the estimate, 16 kB of vectors and a merge take longer than that, an index of their scalars does not.
+    # With this threshold, indexing 16 kB of vectors and merging count as long tasks; a scalar index does not.
     monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.002)
 
     async def scenario(world: World) -> None:
@@ -134,7 +134,7 @@ def test_a_small_index_is_built_beside_long_work(composed: Any, monkeypatch: pyt
     composed(scenario, parts=HeldRoles)
 
 
-def test_short_tasks_overtake_and_no_task_waits_for_ever() -> None:
+def test_short_tasks_overtake_without_starving_long_ones() -> None:
     async def scenario(world: World) -> None:
         leader = world.process.leader
         workers = Workers(leader.context, leader.peers, lambda shard, token: None)
@@ -164,7 +164,7 @@ def test_short_tasks_overtake_and_no_task_waits_for_ever() -> None:
 
 # --- hand-overs -----------------------------------------------------------------------------------------------------
 class Witness(DataNode):
-    """Notes each segment that gets an index of its vectors, and whether a manifest named it by then."""
+    """A data node that records each vector index build and whether a manifest already listed the segment."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -209,7 +209,7 @@ def test_a_merged_segment_has_its_index_before_it_replaces_others() -> None:
 
 @pytest.mark.slow
 def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)  # Small segments get one, too, though a scan of them is faster.
+    monkeypatch.setattr(interim, "EXACT_US_MIN", 0.0)  # Build one even for small segments, where a scan is faster.
     monkeypatch.setattr(query_node, "built_head", lambda vectors, metric, params: CoarseCodes(vectors, metric))
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "32"})
     vectors = np.random.default_rng(3).normal(size=(ROWS, 32)).astype(np.float32)
@@ -236,21 +236,21 @@ def test_sealed_rows_have_an_interim_index_until_theirs_is_built(monkeypatch: py
 
 
 @pytest.mark.slow
-def test_no_index_is_built_of_what_growing_rows_will_be_merged_with(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_index_build_is_deferred_for_segment_about_to_be_merged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(task_cost, "VECTOR_BYTES_PER_S", 880.0)  # An index takes ten seconds.
 
     async def scenario(world: World) -> None:
         client, witness = Client(world), _witness(world)
         await client.create(index_type="HNSW")
         for first in range(0, 3 * FEW, FEW):
-            await client.insert(rows(range(first, first + FEW)))  # as much as is sealed at once
+            await client.insert(rows(range(first, first + FEW)))  # enough to be sealed immediately
             await client.insert(rows([100_000 + first]))
             await world.sleep(3)
         assert witness.built == []
         await client.flush()
         await client.wait_indexed()
         assert len(witness.built) == 1
-        # Rows that grow for longer than a build takes are not waited for.
+        # The build does not wait for rows that keep growing for longer than it would take.
         await client.insert(rows(range(200_000, 200_000 + 4 * FEW)))
         await client.insert(rows([300_000]))
         await world.sleep(100)
@@ -260,7 +260,7 @@ def test_no_index_is_built_of_what_growing_rows_will_be_merged_with(monkeypatch:
 
 
 class SlowNode(DataNode):
-    """Takes ten seconds for whatever is long."""
+    """A data node whose long tasks take ten seconds."""
 
     async def build(self, task: BuildTask) -> IndexFile:
         await self._runtime.clock.sleep(10)
@@ -276,7 +276,7 @@ class SlowRoles(Roles):
 
 
 @pytest.mark.slow
-def test_one_collection_has_all_data_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_collection_uses_all_data_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.0)
     took_s: dict[int, float] = {}
 
@@ -299,7 +299,7 @@ def test_one_collection_has_all_data_nodes(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 class PoorNode(DataNode):
-    """Has memory for an index of 1,500 rows, and for merging 2,500."""
+    """A data node with memory to index 1,500 rows or merge 2,500."""
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         counts = [entry.row_count for entry in task.manifest.segments if entry.segment_id in task.inputs]
@@ -318,7 +318,7 @@ class PoorRoles(Roles):
 
 
 @pytest.mark.slow
-def test_what_no_data_node_has_memory_for_goes_in_parts(composed: Any) -> None:
+def test_segment_too_large_to_index_is_split(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(index_type="HNSW")
@@ -335,7 +335,7 @@ def test_what_no_data_node_has_memory_for_goes_in_parts(composed: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_segment_too_large_to_be_rewritten_goes_in_parts(composed: Any) -> None:
+def test_segment_too_large_to_rewrite_is_split(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(index_type="FLAT")
@@ -352,7 +352,7 @@ def test_a_segment_too_large_to_be_rewritten_goes_in_parts(composed: Any) -> Non
 
 
 class FullNode(DataNode):
-    """Has memory for no merge."""
+    """A data node without memory for any merge."""
 
     merge_count = 0
 
@@ -365,7 +365,7 @@ class FullRoles(Roles):
     data_kind = FullNode
 
 
-def test_what_never_fits_is_tried_now_and_then(composed: Any) -> None:
+def test_task_that_never_fits_is_retried_with_backoff(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client, node = Client(world), world.process.data
         await client.create(index_type="FLAT", load=False)
@@ -381,7 +381,7 @@ def test_what_never_fits_is_tried_now_and_then(composed: Any) -> None:
 
 
 @pytest.mark.slow
-def test_what_is_divided_stays_in_the_order_of_its_clustering_key(composed: Any) -> None:
+def test_split_segments_stay_ordered_by_clustering_key(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world, fields=CLUSTERED)
         await client.create(index_type="FLAT", load=False)
@@ -401,7 +401,7 @@ def test_what_is_divided_stays_in_the_order_of_its_clustering_key(composed: Any)
     composed(scenario, parts=PoorRoles)
 
 
-def test_tasks_wait_for_memory_and_are_refused_what_never_fits() -> None:
+def test_tasks_wait_for_memory_and_oversized_ones_are_rejected() -> None:
     async def scenario(runtime: Runtime) -> None:
         shares = [0.5]
         memory = TaskMemory(runtime.clock, MemoryBudget(1000, runtime.clock, lambda: int(1000 * shares[0])))
@@ -437,7 +437,7 @@ async def _hold(memory: TaskMemory, size_bytes: int) -> None:
         pass
 
 
-# --- compactions asked for by hand ----------------------------------------------------------------------------------
+# --- manual compaction ---
 async def _compacted(world: World, client: Client, **asked: Any) -> tuple[CompactReply, CompactionState]:
     reply = await client.proxy.compact(CompactRequest(collection=client.name, **asked))
     while (state := await client.proxy.compaction_state(reply.compaction_id)).state is not CompactionStatus.COMPLETED:
@@ -450,7 +450,7 @@ async def _segments(client: Client) -> dict[int, SegmentInfo]:
     return {one.segment_id: one for one in found}
 
 
-def test_a_compaction_by_hand_names_every_segment(composed: Any) -> None:
+def test_manual_compaction_covers_every_segment(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2)
@@ -471,7 +471,7 @@ def test_a_compaction_by_hand_names_every_segment(composed: Any) -> None:
 
 
 @pytest.mark.slow
-def test_the_size_asked_for_bounds_the_segments_and_lasts(composed: Any) -> None:
+def test_target_size_bounds_segments_and_persists(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(load=False)
@@ -493,7 +493,7 @@ def test_the_size_asked_for_bounds_the_segments_and_lasts(composed: Any) -> None
     composed(scenario)
 
 
-def test_a_compaction_by_hand_takes_what_a_merge_under_way_makes(composed: Any) -> None:
+def test_manual_compaction_includes_output_of_running_merge(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client, node = Client(world), _node(world)
         await client.create(load=False)
@@ -521,7 +521,7 @@ def test_a_compaction_by_hand_takes_what_a_merge_under_way_makes(composed: Any) 
     composed(scenario, parts=HeldRoles)
 
 
-def test_what_became_of_segments_is_found_at_once() -> None:
+def test_successors_of_merged_segments_are_resolved_in_one_step() -> None:
     compactions = Compactions(MIB)
     made = [_manifest(np.random.default_rng(turn), 8).segments for turn in range(12)]
     made = [
@@ -535,7 +535,7 @@ def test_what_became_of_segments_is_found_at_once() -> None:
     assert merge.segment_ids == set(range(8 * len(made)))
 
 
-def test_a_compaction_for_the_sake_of_deletes_takes_no_other_segment(composed: Any) -> None:
+def test_deletes_only_compaction_skips_other_segments(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -553,7 +553,7 @@ def test_a_compaction_for_the_sake_of_deletes_takes_no_other_segment(composed: A
     composed(scenario)
 
 
-def test_a_compaction_of_a_collection_that_is_dropped_ends(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_completes_when_collection_is_dropped(composed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(task_cost, "SHORT_S_MAX", 0.0)
 
     async def scenario(world: World) -> None:
@@ -592,7 +592,7 @@ def _manifest(chance: np.random.Generator, count: int) -> Manifest:
     return Manifest(vchannel="v", collection_id=1, version=1, token="", term=1, segments=tuple(entries))
 
 
-def test_plans_keep_to_their_bounds() -> None:
+def test_plans_respect_size_bounds() -> None:
     chance = np.random.default_rng(5)
     bound = 100 * MIB
     for count in range(40):
@@ -610,13 +610,13 @@ def test_plans_keep_to_their_bounds() -> None:
         for plan in plan_compactions(manifest, CompactionPolicy(bound, 2)):
             (asked,) = {entry.bytes_max for entry in plan}
             assert not asked or sum(entry.size_bytes for entry in plan) <= asked
-        # No two of the groups would fit together, but for one that is left in each partition.
+        # No two groups would fit together, except for one remainder per partition.
         sizes = [sum(entry.size_bytes for entry in plan) for plan in plans]
         assert sum(2 * size <= bound for size in sizes) <= 2
         assert msgspec.json.decode(msgspec.json.encode(manifest), type=Manifest) == manifest
 
 
-def test_segments_that_keep_small_hold_up_no_others() -> None:
+def test_size_capped_segments_do_not_block_other_merges() -> None:
     manifest = _manifest(np.random.default_rng(1), 8)
     sizes = [(20, 20), (20, 20), (25, 0), (25, 0), (25, 0), (9, 20), (9, 20), (25, 0)]
     segments = tuple(
@@ -629,7 +629,7 @@ def test_segments_that_keep_small_hold_up_no_others() -> None:
     assert [sorted(entry.segment_id for entry in plan) for plan in plans] == [[2, 3, 4, 7], [5, 6]]
 
 
-def test_what_a_merge_under_way_will_be_merged_with_is_known() -> None:
+def test_merged_soon_accounts_for_running_merges() -> None:
     manifest = _manifest(np.random.default_rng(1), 5)
     sizes = (30, 30, 50, 95, 10)
     segments = tuple(
@@ -643,8 +643,8 @@ def test_what_a_merge_under_way_will_be_merged_with_is_known() -> None:
     assert merged_soon(whole, [], policy) == {0, 1, 2, 4}
 
 
-def test_a_merge_names_no_texts_of_a_field_that_was_dropped_meanwhile() -> None:
-    """Their file was handed on when the merge began, and may be gone when it ends."""
+def test_merge_omits_text_files_of_concurrently_dropped_field() -> None:
+    """The file was passed on when the merge began and may be deleted before it ends."""
     kept, dropped = (TextFile(FileRef(name, 9 * MIB, 0), 1) for name in ("kept", "dropped"))
     key, first, second = (FieldSchema(number, str(number), DataType.TEXT) for number in (100, 101, 102))
     old = _manifest(np.random.default_rng(1), 2)

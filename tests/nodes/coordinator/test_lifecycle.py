@@ -1,4 +1,4 @@
-"""Collections, partitions, names and lives: what comes, goes and comes back."""
+"""Lifecycle of collections, partitions, aliases and indexes, including restarts."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ async def _collection_objects(world: World) -> list[str]:
     return await world.process.objects.list(paths.COLLECTIONS_PREFIX)
 
 
-# --- lives ----------------------------------------------------------------------------------------------------------
+# --- restarts ---
 @pytest.mark.parametrize("how", ["stop", "kill", "power"])
-def test_everything_acknowledged_is_there_after_a_restart(composed: Any, how: str) -> None:
+def test_acknowledged_writes_survive_restart(composed: Any, how: str) -> None:
     async def scenario(world: World) -> None:
         async def again() -> None:
             if how == "stop":
@@ -108,7 +108,7 @@ def test_a_restart_during_each_step_of_a_flush(composed: Any) -> None:
 
 
 @pytest.mark.slow
-def test_the_log_is_let_go_after_sealing(composed: Any) -> None:
+def test_wal_is_truncated_after_sealing(composed: Any) -> None:
     async def scenario(world: World) -> None:
         first, second = Client(world), Client(world, "d")
         await first.create(shard_count=2)
@@ -150,7 +150,7 @@ def test_growing_segments_seal_themselves_when_full_and_when_idle(composed: Any)
     composed(scenario, growing_bytes_max=20_000, growing_idle_s=60.0)
 
 
-def test_a_flush_asked_for_during_a_flush_is_not_forgotten(composed: Any) -> None:
+def test_flush_requested_during_flush_is_not_lost(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -237,7 +237,7 @@ def test_two_query_nodes_share_the_segments(composed: Any) -> None:
 CLUSTERED = (ID, VECTOR, msgspec.structs.replace(VALUE, is_clustering_key=True), NAME)
 
 
-def test_rows_are_dealt_out_by_the_clustering_key(composed: Any) -> None:
+def test_rows_are_partitioned_by_clustering_key(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world, fields=CLUSTERED)
         await client.create()
@@ -256,7 +256,7 @@ def test_rows_are_dealt_out_by_the_clustering_key(composed: Any) -> None:
         assert len(parts) > 1
         parts.sort()
         assert all(below[-1] <= above[0] for below, above in pairwise(parts))
-        assert sum(map(len, parts)) == len(value)  # Those deleted are still readable in the past.
+        assert sum(map(len, parts)) == len(value)  # Deleted rows remain readable at older timestamps.
         assert (await client.proxy.compact(MAJOR)).compaction_id == -1
         await client.insert([row(5000, 500)])
         await client.flush()
@@ -271,7 +271,7 @@ MAJOR = CompactRequest(collection="c", major=True)
 
 
 async def _keys_by_segment(world: World) -> list[list[int]]:
-    """The keys of each segment that the manifest names."""
+    """Return the keys of each segment in the manifest."""
     vchannel = (await world.meta.range(SHARDS))[0].key.removeprefix(SHARDS)
     manifest = (await world.process.leader.placement.shard(vchannel)).manifest  # type: ignore[union-attr]
     return [
@@ -281,7 +281,7 @@ async def _keys_by_segment(world: World) -> list[list[int]]:
 
 
 # --- drop, rename, alias --------------------------------------------------------------------------------------------
-def test_drop_a_collection_and_make_it_anew(composed: Any) -> None:
+def test_drop_and_recreate_collection(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         for turn in range(3):
@@ -304,7 +304,7 @@ def test_drop_a_collection_and_make_it_anew(composed: Any) -> None:
     composed(scenario)
 
 
-def test_drop_while_it_is_written_and_flushed(composed: Any) -> None:
+def test_drop_during_writes_and_flush(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2)
@@ -319,7 +319,7 @@ def test_drop_while_it_is_written_and_flushed(composed: Any) -> None:
 
 
 class LateStore:
-    """A way to the objects on which files of one kind come after ten seconds."""
+    """An object store that delays puts of one kind of file by ten seconds."""
 
     def __init__(self, objects: ObjectStore, late: str) -> None:
         self._objects = objects
@@ -335,7 +335,7 @@ class LateStore:
 
 
 class LateFlushes(Roles):
-    """What the streaming node writes of one kind comes late."""
+    """Roles whose streaming node writes one kind of file late."""
 
     def __init__(self, late: str, context: ProcessContext) -> None:
         super().__init__(context)
@@ -350,7 +350,7 @@ class LateFlushes(Roles):
 
 
 @pytest.mark.parametrize("late", ["segments", "deletes", "manifests"])
-def test_what_a_flush_writes_for_a_dropped_collection_goes_too(composed: Any, late: str) -> None:
+def test_late_flush_output_of_dropped_collection_is_deleted(composed: Any, late: str) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -475,7 +475,7 @@ def test_an_index_is_built_used_and_kept(composed: Any, index_type: str, metric:
 
 
 def test_only_a_built_index_refuses_a_small_ef(composed: Any) -> None:
-    """Tutorials ask a handful of rows for more of them than their ef."""
+    """Tutorials search a handful of rows with a limit above `ef`."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -498,7 +498,7 @@ def test_only_a_built_index_refuses_a_small_ef(composed: Any) -> None:
     composed(scenario)
 
 
-def test_parameters_of_an_index_are_told_as_they_were_given(composed: Any) -> None:
+def test_index_parameters_are_described_as_given(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(load=False)
@@ -511,14 +511,14 @@ def test_parameters_of_an_index_are_told_as_they_were_given(composed: Any) -> No
 
         given = {"index_type": "HNSW", "metric_type": "L2", "params": '{"M": 8}'}
         assert await told(**given) == given
-        await client.index("vector", {"index_type": "HNSW", "metric_type": "L2", "M": "8"})  # It is there already.
+        await client.index("vector", {"index_type": "HNSW", "metric_type": "L2", "M": "8"})  # It already exists.
         chosen = {"index_type": "AUTOINDEX", "metric_type": "L2"}
         assert await told(**chosen, params="{}") == chosen
 
     composed(scenario)
 
 
-def test_an_index_is_exchanged_on_a_released_collection(composed: Any) -> None:
+def test_index_is_replaced_on_released_collection(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(index_type="HNSW")
@@ -538,8 +538,8 @@ def test_an_index_is_exchanged_on_a_released_collection(composed: Any) -> None:
 
 
 @pytest.mark.slow
-def test_writers_and_readers_at_once(composed: Any) -> None:
-    """Rows that are there are found at every moment, while others come, go and are sealed."""
+def test_concurrent_writers_and_readers(composed: Any) -> None:
+    """Existing rows stay visible while others are inserted, deleted and sealed."""
 
     async def scenario(world: World) -> None:
         client = Client(world, fields=FIELDS)

@@ -1,4 +1,4 @@
-"""The model of the shard manifest: every rule is needed, and together they suffice within small bounds."""
+"""Model check of the shard manifest: every rule is necessary, and together they suffice within small bounds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ RULES = [rule.name for rule in fields(model.Rules)]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
-def test_a_rule_left_out_breaks_something(rule: str) -> None:
+def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.explore(model.without(rule), model.TIGHT)
     assert broken and len(steps) >= 3
 

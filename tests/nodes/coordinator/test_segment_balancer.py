@@ -1,4 +1,4 @@
-"""Where segments, channels and followers should be, whatever comes and goes."""
+"""Placement of segments, channels and followers as nodes join and leave."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def loads_of(sizes: dict[int, int], places: SegmentNodes) -> dict[int, int]:
 
 @settings(deadline=None)
 @given(NODES, NODES, st.integers(1, 4))
-def test_groups_share_no_node_and_are_even(before: list[int], nodes: list[int], count: int) -> None:
+def test_groups_are_disjoint_and_balanced(before: list[int], nodes: list[int], count: int) -> None:
     first = plan_groups((), before, count)
     groups = plan_groups(first, nodes, count)
     assert sorted(node for group in groups for node in group) == nodes
@@ -65,7 +65,7 @@ def test_replicas_share_the_nodes_of_their_resource_group(wanted: list[str], gro
 
 @settings(deadline=None)
 @given(NODES, NODES, st.integers(1, 2), st.data())
-def test_what_lies_where_tells_of_the_replicas(
+def test_replicas_are_inferred_from_segment_placement(
     before: list[int], nodes: list[int], count: int, data: st.DataObject
 ) -> None:
     groups = [one for one in plan_groups(plan_groups((), before, count), nodes, count) if one]
@@ -78,7 +78,7 @@ def test_what_lies_where_tells_of_the_replicas(
 
 
 class Cluster:
-    """Shards of one collection, placed one after the other as the coordinator does it."""
+    """Shards of one collection, placed one at a time as the coordinator does."""
 
     def __init__(self, shards: Sequence[dict[int, int]]) -> None:
         self.shards = shards
@@ -86,7 +86,7 @@ class Cluster:
         self.places: SegmentNodes = {}
 
     def settle(self, groups: Groups) -> None:
-        """What planning again and again comes to."""
+        """Replan until the placement is stable."""
         nodes = {node for group in groups for node in group}
         self.places = {one: tuple(node for node in lying if node in nodes) for one, lying in self.places.items()}
         for _ in range(100):
@@ -100,12 +100,12 @@ class Cluster:
         raise AssertionError("segments never come to rest")
 
     def widths(self, group: Sequence[int]) -> list[int]:
-        """On how many nodes of the group each shard lies."""
+        """Return the number of the group's nodes that each shard spans."""
         return [len({node for one in shard for node in self.places[one] if node in group}) for shard in self.shards]
 
 
 def evened_out(sizes: dict[int, int], group: Sequence[int]) -> SegmentNodes:
-    """Each segment on the emptiest node, whatever it belongs to."""
+    """Place each segment on the least loaded node, ignoring shards."""
     loads = dict.fromkeys(group, 0)
     places: SegmentNodes = {}
     for segment_id in sorted(sizes, key=lambda one: -sizes[one]):
@@ -117,7 +117,7 @@ def evened_out(sizes: dict[int, int], group: Sequence[int]) -> SegmentNodes:
 
 @settings(deadline=None)
 @given(st.lists(SIZES, max_size=5), st.lists(NODES, min_size=1, max_size=4), st.integers(1, 3))
-def test_shards_lie_together_on_nodes_that_come_and_go(
+def test_shards_stay_colocated_as_nodes_join_and_leave(
     shards: list[dict[int, int]], members: list[list[int]], count: int
 ) -> None:
     cluster = Cluster([{100 * place + one: size for one, size in sizes.items()} for place, sizes in enumerate(shards)])
@@ -138,8 +138,9 @@ def test_shards_lie_together_on_nodes_that_come_and_go(
 
 
 def test_shards_of_a_large_cluster_share_its_nodes() -> None:
-    """As they are loaded, when a tenth of the nodes has left, when twice as many are there, and after a release that
-    spread each shard over all nodes."""
+    """Checked after loading, losing a tenth of the nodes, doubling them, and upgrading from a release that spread each
+    shard over all nodes.
+    """
     cluster = Cluster([{100 * place + one: 1 << 30 for one in range(32)} for place in range(8)])
 
     def widths_on(node_count: int) -> list[int]:
@@ -168,7 +169,7 @@ def test_small_nodes_share_a_shard() -> None:
 
 @settings(deadline=None)
 @given(NODES, NODES, st.integers(1, 16), st.integers(1, 3))
-def test_channels_are_even_stay_where_they_can_and_are_followed_elsewhere(
+def test_channels_are_balanced_sticky_and_followed_on_other_nodes(
     before: list[int], nodes: list[int], count: int, copies: int
 ) -> None:
     names = [f"c{number}" for number in range(count)]

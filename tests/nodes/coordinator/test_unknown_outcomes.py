@@ -1,4 +1,4 @@
-"""What the stores did, or did not, without telling: what was begun goes on, and what was not leaves nothing behind."""
+"""Store operations with unknown outcomes: committed work continues, and uncommitted work leaves nothing."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.nodes.node_calls import Client, rows, run
 
 
 def lose_reply(world: World, beginning: str) -> None:
-    """Of the next transaction that puts such a key. For a second after it the catalog's store answers no question."""
+    """Lose the reply of the next transaction that puts a key with this prefix, then fail reads for a second."""
     meta, clock = world.process.meta, world.process.runtime.clock
     transact, get, away_until_s = meta.transact, meta.get, 0.0
 
@@ -40,7 +40,7 @@ def lose_reply(world: World, beginning: str) -> None:
     vars(meta).update(transact=lost, get=away)
 
 
-def test_a_flush_that_landed_unheard_keeps_none_from_the_next() -> None:
+def test_flush_with_lost_commit_reply_does_not_block_next_flush() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(load=False)
@@ -56,7 +56,7 @@ def test_a_flush_that_landed_unheard_keeps_none_from_the_next() -> None:
     run(scenario)
 
 
-def test_an_import_that_began_unheard_is_carried_to_its_end() -> None:
+def test_import_with_lost_commit_reply_completes() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2)
@@ -72,7 +72,7 @@ def test_an_import_that_began_unheard_is_carried_to_its_end() -> None:
     play(scenario)
 
 
-def test_a_snapshot_that_could_not_be_stored_is_none() -> None:
+def test_snapshot_that_failed_to_store_does_not_exist() -> None:
     async def scenario(world: World) -> None:
         client, objects = Client(world), world.process.objects
         put = objects.put

@@ -1,4 +1,4 @@
-"""What crosses a role's border comes out as it went in, and what cannot cross is refused."""
+"""The RPC codec round-trips supported values and rejects the rest."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ DTYPES = ("?", "<i1", "<i2", "<i4", "<i8", "<u1", "<u2", "<u8", "<f2", "<f4", "<
 
 
 def same(one: Any, other: Any) -> bool:
-    """Equality that knows arrays."""
+    """Compare values, including NumPy arrays."""
     if isinstance(one, np.ndarray):
         return one.dtype == other.dtype and one.shape == other.shape and np.array_equal(one, other)
     if isinstance(one, pa.Array):
@@ -86,7 +86,7 @@ def batches(draw: st.DrawFn) -> Batch:
 
 
 @given(batches(), st.booleans())
-def test_writes_and_records_come_out_as_they_went_in(batch: Batch, is_upsert: bool) -> None:
+def test_writes_and_records_round_trip(batch: Batch, is_upsert: bool) -> None:
     keys = Column(np.arange(3)) if is_upsert else None
     partition_ids = np.arange(batch.row_count)
     write = ShardWrite(
@@ -107,7 +107,7 @@ PLAIN = st.recursive(
 
 
 @given(st.dictionaries(st.text(max_size=3), PLAIN, max_size=3), st.integers(0, 2**64 - 1))
-def test_reads_come_out_as_they_went_in(templates: dict[str, Any], timestamp: int) -> None:
+def test_reads_round_trip(templates: dict[str, Any], timestamp: int) -> None:
     vector = VectorQuery(field_id=1, metric="L2", k=3, queries=np.ones((2, 4), np.float32), params=templates, radius=1)
     read = ShardRead(
         vchannel="v",
@@ -122,14 +122,14 @@ def test_reads_come_out_as_they_went_in(templates: dict[str, Any], timestamp: in
     assert same(decode(encode(found), Found), found)
 
 
-def test_fields_at_their_default_are_not_sent_and_may_be() -> None:
+def test_default_fields_are_omitted_but_accepted() -> None:
     read = ShardRead(vchannel="v", level=ConsistencyLevel.STRONG, limit=3)
     sent = msgspec.msgpack.decode(encode(read))
     assert sent.keys() == {"vchannel", "level", "limit", "templates"}
     assert decode(msgspec.msgpack.encode({**sent, "timezone": "UTC", "vector": None, "later": 1}), ShardRead) == read
 
 
-def test_a_manifest_with_everything_in_it() -> None:
+def test_full_manifest_round_trips() -> None:
     file = FileRef("a/b", 10, 20)
     index = IndexFile(1, 100, "HNSW", "L2", file, {"M": "16"})
     entry = SegmentEntry(1, 2, 3, 4, Position(1, 2, 3), 5, 6, file, {100: file}, (index,))
@@ -147,7 +147,7 @@ def test_a_manifest_with_everything_in_it() -> None:
         assert decode(encode(value), type(value)) == value
 
 
-def test_every_call_of_every_contract_can_be_carried() -> None:
+def test_every_protocol_method_is_encodable() -> None:
     protocols = [
         one for one in vars(contracts).values() if isinstance(one, type) and getattr(one, "_is_protocol", False)
     ]
@@ -192,7 +192,7 @@ class _Anything:
         (object(), str | None),
     ],
 )
-def test_what_cannot_cross_is_refused(value: Any, kind: Any) -> None:
+def test_unsupported_values_are_rejected(value: Any, kind: Any) -> None:
     with pytest.raises(InvariantError, match="cannot cross"):
         encode_as(value, kind)
 
@@ -204,14 +204,14 @@ def test_arrays_arrive_read_only() -> None:
         column.values[0] = 1
 
 
-def test_errors_cross_by_class_and_message() -> None:
+def test_errors_keep_class_and_message() -> None:
     error = decode_error(encode_error(CollectionNotFoundError("default", "c")))
     assert type(error) is CollectionNotFoundError
     assert error.message == str(error) == "collection not found[database=default][collection=c]"
     assert error.code == 100
 
 
-def test_answers_of_several_reads_cross_with_the_errors_among_them() -> None:
+def test_batched_read_results_round_trip_with_errors() -> None:
     found = Found(row_count=1, keys=Column(np.ones(1, np.int64)))
     hits = Hits(counts=np.ones(1, np.int64), keys=Column(np.ones(1, np.int64)), scores=np.ones(1, np.float32))
     kind = tuple[ReadAnswer, ...]
@@ -224,7 +224,7 @@ def test_answers_of_several_reads_cross_with_the_errors_among_them() -> None:
 
 def test_an_unknown_error_arrives_as_its_nearest_known_class() -> None:
     class Special(model_errors.ReadTimeoutError):
-        """Of a newer sender."""
+        """An error class that only a newer sender knows."""
 
     data = encode_error(Special("too late")).replace(b"Special", b"Newborn")
     error = decode_error(data)
@@ -232,12 +232,12 @@ def test_an_unknown_error_arrives_as_its_nearest_known_class() -> None:
     assert error.action is Action.RETRY
 
 
-def test_every_error_class_has_a_name_of_its_own() -> None:
+def test_error_class_names_are_unique() -> None:
     assert len(error_classes()) > 40
 
 
 class _Node:
-    """A query node that keeps what it got."""
+    """A query node that records its arguments."""
 
     def __init__(self) -> None:
         self.got: DeleteRange | None = None
@@ -251,7 +251,7 @@ class _Node:
         return None
 
 
-def test_a_role_behind_the_codec_gets_equal_values_and_none_that_is_shared() -> None:
+def test_role_behind_codec_receives_equal_copies() -> None:
     node = _Node()
     border = through_codec(node, Query)  # type: ignore[type-abstract]
     deletes = DeleteRange(

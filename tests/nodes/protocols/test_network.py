@@ -1,4 +1,4 @@
-"""The network in memory keeps the port's promises."""
+"""The in-memory network meets the transport contract."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from elanus.testing.fakes.virtual_time import Failures, run
 
 
 class _Members:
-    """Every member with tasks of its own."""
+    """Members that each have their own task scope."""
 
     def __init__(self, codec: bool) -> None:
         self.network = Network()
@@ -38,7 +38,7 @@ def test_conforms(case: Case, codec: bool) -> None:
 
 
 @pytest.mark.parametrize("fault", ["killed", "cut"])
-def test_a_call_whose_process_dies_or_is_cut_off_is_of_unknown_outcome(fault: str) -> None:
+def test_crash_or_partition_gives_unknown_outcome(fault: str) -> None:
     async def main(runtime: Runtime) -> None:
         members = _Members(codec=True)
         desk, server, client = Desk(), members.join(), members.join()

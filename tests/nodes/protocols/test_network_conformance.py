@@ -1,4 +1,4 @@
-"""The network in memory does what every transport must, with values encoded on the way and without."""
+"""Transport conformance of the in-memory network, with and without the codec."""
 
 from __future__ import annotations
 

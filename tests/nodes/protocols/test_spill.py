@@ -1,4 +1,4 @@
-"""Results that are too large for one reply: the same answers, by way of the object store, of which nothing is left."""
+"""Results too large for one reply are spilled to the object store, arrive unchanged and are cleaned up."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_cluster_answers_the_same_when_results_are_spilled(codec: bool) -> Non
 
 
 @pytest.mark.slow
-def test_what_nobody_comes_for_expires() -> None:
+def test_unclaimed_spills_expire() -> None:
     async def scenario(world: ClusterWorld) -> None:
         client = Client(cast("Any", world), "c")
         await client.create()
@@ -63,7 +63,7 @@ def test_what_nobody_comes_for_expires() -> None:
 
 
 class Failing(MemoryObjectStore):
-    """Fails when it is told to."""
+    """An object store that fails on demand."""
 
     fails = False
 
@@ -87,7 +87,7 @@ def hits(count: int) -> Hits:
 
 
 @pytest.mark.parametrize("make", [found, hits])
-def test_a_result_comes_back_as_it_was_or_counts_as_lost(make: Callable[[int], Any]) -> None:
+def test_spilled_result_round_trips_or_is_reported_lost(make: Callable[[int], Any]) -> None:
     async def main(runtime: Runtime) -> None:
         store = Failing()
         spills = Spills(runtime, store, LIMIT_BYTES, ttl_s=10.0)
@@ -117,13 +117,13 @@ def test_a_result_comes_back_as_it_was_or_counts_as_lost(make: Callable[[int], A
     virtual_time.run(main)
 
 
-def test_results_that_share_a_reply_are_spilled_each_by_itself() -> None:
+def test_batched_results_are_spilled_individually() -> None:
     async def main(runtime: Runtime) -> None:
         store = Failing()
         spills = Spills(runtime, store, LIMIT_BYTES, ttl_s=10.0)
         few, refused = (found(5), hits(5)), UnavailableError("moving")
         assert await spills.all_sent(few) is few
-        # Small enough for a reply of its own, but not for its share of one.
+        # Fits in a reply of its own, but not in its share of a batched one.
         several = (found(5), refused, hits(30), found(1000))
         sent = await spills.all_sent(several)
         assert sent[:2] == several[:2] and len(await store.list("")) == 2

@@ -1,7 +1,7 @@
-"""A second, dumb implementation of `Coordinator` and `Streaming`: plain lists of rows, one loop for everything.
+"""Naive implementations of `Coordinator` and `Streaming` over plain lists of rows.
 
-Honest about what the contracts promise (order, visibility, refusals), careless about speed. Filters are evaluated as
-Python, whose comparisons, `and`, `or`, `not` and `in` mean the same for the forms that the tests use.
+They honour the contracts (ordering, visibility, errors) and ignore speed. Filters are evaluated as Python, whose
+comparisons, `and`, `or`, `not` and `in` have the same meaning for the forms that the tests use.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ from elanus.nodes.proxy.proxy import Proxy
 
 
 class StillClock:
-    """Time that moves only when somebody sleeps."""
+    """A clock that advances only during `sleep`."""
 
     def __init__(self) -> None:
         self.ms = 1_700_000_000_000
@@ -89,7 +89,7 @@ class StillClock:
 
 
 class CountingRandom:
-    """Names in order."""
+    """A random source that returns sequential names."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -106,7 +106,7 @@ class CountingRandom:
 
 
 class Oracle:
-    """Strictly rising timestamps on the clock's time."""
+    """Allocates strictly increasing timestamps from the clock."""
 
     def __init__(self, clock: StillClock) -> None:
         self._clock = clock
@@ -141,7 +141,7 @@ class ReferenceShard:
 
 
 def python_values(column: Column) -> list[Any]:
-    """The column as Python values, None for nulls; dense vectors stay NumPy rows."""
+    """Return the column as Python values, with None for nulls; dense vectors stay NumPy rows."""
     values = column.values
     plain = (
         values.to_pylist() if isinstance(values, pa.Array) else list(values) if values.ndim == 2 else values.tolist()
@@ -167,8 +167,11 @@ def column_of(schema_field: FieldSchema, values: list[Any]) -> Column:
 
 
 class FakeStreaming:
-    """A streaming node. `refusals` are raised by coming writes before they do anything; `accidents` after the write was
-    done; `arrivals` counts writes per shard, done or not."""
+    """A fake streaming node.
+
+    Upcoming writes raise `refusals` before they apply and `accidents` after; `arrivals` counts write attempts per
+    shard.
+    """
 
     def __init__(self, oracle: Oracle) -> None:
         self.oracle = oracle
@@ -330,7 +333,7 @@ class FakeStreaming:
 
 
 def score(metric: str, query: Any, vector: Any) -> float:
-    """By the book."""
+    """Compute the score from the metric's definition."""
     a, b = np.asarray(query, np.float64), np.asarray(vector, np.float64)
     if metric == "L2":
         return float(((a - b) ** 2).sum())
@@ -339,7 +342,7 @@ def score(metric: str, query: Any, vector: Any) -> float:
 
 
 def in_range(value: float, radius: float | None, near: float | None, larger: bool) -> bool:
-    """Milvus's range rules; without a radius there is no range."""
+    """Apply Milvus's range rules; without a radius, everything is in range."""
     if radius is None:
         return True
     if larger:
@@ -348,7 +351,10 @@ def in_range(value: float, radius: float | None, near: float | None, larger: boo
 
 
 class FakeCoordinator:
-    """Catalog, ids and time. Pushes invalidations to `proxies` as the contract says; `describes` counts questions."""
+    """A fake catalog with id and timestamp allocation.
+
+    Pushes invalidations to `proxies`; `describes` counts describe calls.
+    """
 
     def __init__(self, oracle: Oracle, node: FakeStreaming) -> None:
         self.oracle = oracle

@@ -1,4 +1,4 @@
-"""Requests in the words of the tests."""
+"""Request builders for the proxy tests."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def query(
 
 
 def table(reply: QueryReply | SearchReply) -> dict[str, list[Any]]:
-    """Columns of a reply as Python values."""
+    """Return the columns of a reply as Python values."""
     return {
         one.field.name: [
             value.tolist() if isinstance(value, np.ndarray) else value for value in python_values(one.column)
@@ -105,7 +105,7 @@ def table(reply: QueryReply | SearchReply) -> dict[str, list[Any]]:
 
 
 def found_ids(reply: SearchReply) -> list[list[Any]]:
-    """Keys of each query's hits."""
+    """Return the keys of each query's hits."""
     keys = python_values(reply.keys)
     ends = np.cumsum(reply.counts)
     return [keys[end - count : end] for end, count in zip(ends, reply.counts, strict=True)]
@@ -127,7 +127,7 @@ WIDE = schema(ID, VECTOR, NAME, RANK, TAGS, NUMBERS, DOC, dynamic=True)
 
 
 def expect(make: Callable[[Bench], Any], text: str, code: int, *, made: CollectionSchema = WIDE, **how: Any) -> None:
-    """The call is refused with this text and code, and no shard saw anything."""
+    """Assert that the call fails with this text and code before reaching any shard."""
 
     async def main() -> None:
         bench = Bench()

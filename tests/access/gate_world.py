@@ -4,6 +4,7 @@ reads the protocol's own options and the grants one by one."""
 from __future__ import annotations
 
 from functools import cache
+from types import SimpleNamespace
 from typing import Any, Final, cast
 
 import bcrypt
@@ -38,6 +39,7 @@ STRICTER: Final = {
     "GetReplicas": "DescribeCollection",
     "GetImportState": "GetImportProgress",
     "ListImportTasks": "ListImport",
+    "GetRestoreSnapshotState": "RestoreSnapshot",
 }
 """Calls that Milvus leaves open to every user, though they tell of collections, and what they need here."""
 LATER: Final = {"AlterCollectionSchema": "AlterCollectionSchema", "AddCollectionStructField": "AddCollectionField"}
@@ -99,6 +101,8 @@ def reference(name: str, user: str) -> bool:
         return True
     named = [getattr(message, field) for field in NAMING if hasattr(message, field)] if CALLS[name].is_served else []
     flat = [one for value in named for one in ([value] if isinstance(value, str) else value) if one]
+    if name in ("GetImportState", "GetRestoreSnapshotState"):  # Every job is one of `books`.
+        flat = ["books"]
     if name in ("CreateCollection", "OperatePrivilegeV2", "PinSnapshotData", "ExportSnapshot") or not flat:
         flat = ["*"]
     return all(allows(POLICY, user, privilege, "default", "books" if one == "tomes" else one) for one in flat)
@@ -137,9 +141,14 @@ class Known:
     def rights(self) -> Rights:
         return RIGHTS
 
-    async def place_of(self, request: CollectionRequest) -> tuple[str, str]:
+    async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
         is_books = request.collection == "tomes" or request.collection_id
-        return request.database or "default", "books" if is_books else request.collection
+        return request.database or "default", "books" if is_books else request.collection, 1
+
+    async def import_jobs(self, request: Any) -> tuple[Any]:
+        return (SimpleNamespace(database="default", collection_id=1, source_id=1),)
+
+    snapshot_restores = import_jobs
 
 
 RIGHTS: Final = Rights(POLICY)

@@ -7,7 +7,7 @@ limits are not validated here; the proxy does that.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any
+from typing import Any, Final, TypeVar
 
 import msgspec
 import numpy as np
@@ -15,6 +15,9 @@ import numpy as np
 from elanus.model.columns import Column
 from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
 from elanus.model.types import CompactionStatus, ConsistencyLevel, DataType, IndexStatus, LoadStatus, SegmentStatus
+
+NO_COLLECTION: Final = -1
+R = TypeVar("R", bound="CollectionRequest")
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,6 +42,18 @@ class CollectionRequest(Request, frozen=True, kw_only=True):
 
     collection: str = ""
     collection_id: int = 0
+    authorized_id: int = 0
+    """Set by access control to the id that the name resolved to, or `NO_COLLECTION`. It takes the place of the name."""
+
+    def about_same(self, kind: type[R], **fields: Any) -> R:
+        """Return a request of another kind about the same collection."""
+        return kind(
+            database=self.database,
+            collection=self.collection,
+            collection_id=self.collection_id,
+            authorized_id=self.authorized_id,
+            **fields,
+        )
 
 
 class ListCollectionsRequest(Request, frozen=True, kw_only=True):
@@ -155,6 +170,8 @@ class AliasRequest(CollectionRequest, frozen=True, kw_only=True):
     """A request about an alias. `collection` is empty for drop and describe."""
 
     alias: str = ""
+    authorized_alias_id: int = 0
+    """Set by access control to the id that `alias` resolved to, or `NO_COLLECTION`."""
 
 
 class AliasReply(msgspec.Struct, frozen=True):
@@ -207,6 +224,8 @@ class PasswordRequest(NewUserRequest, frozen=True, kw_only=True):
     """
 
     old_password: str
+    is_reset: bool = False
+    """Set by access control: the old password is not checked."""
 
     __repr__ = NewUserRequest.__repr__
 

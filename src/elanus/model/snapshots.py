@@ -97,6 +97,7 @@ class SnapshotRestoreReply(SnapshotJobReply, frozen=True, kw_only=True):
     """The status of a job that restores a snapshot as the new collection `collection`."""
 
     state: SnapshotRestoreState
+    source_id: int = 0
 
 
 class SnapshotExportState(StrEnum):
@@ -171,6 +172,8 @@ class SnapshotRestore(msgspec.Struct, frozen=True, kw_only=True):
     database: str
     collection: str
     started_ms: int
+    source_id: int = 0
+    """The id of the snapshot's collection; 0 for an exported snapshot."""
     first_id: int = 0
     file_token: str = ""
     file: str = ""

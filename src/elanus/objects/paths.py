@@ -57,6 +57,8 @@ _SNAPSHOT: Final = re.compile(r"catalog/(\d+)-([A-Za-z0-9_]+)\.snapshot")
 
 _OWN: Final = frozenset((CLUSTER, TRANSFER, "probe", "catalog", "collection", "wal", "spill", "file-resource"))
 """Top-level key components that are reserved for Elanus."""
+_EXPORTED: Final = re.compile(r"/collection/\d+/[^/]+/(?:segments|deletes|manifests)/")
+"""A file of an exported snapshot. Importing it would show its rows to a user without a grant on their collection."""
 
 
 class ManifestName(NamedTuple):
@@ -106,7 +108,11 @@ def coordinator_of_lead(lead: int) -> Right:
 def imported(name: str) -> str | None:
     """Return the key for the name of a user's import file, or None if the name is reserved or malformed."""
     key = name.lstrip("/")
-    return key if (is_key(key) or is_foreign_key(key)) and key.partition("/")[0] not in _OWN else None
+    return (
+        key
+        if (is_key(key) or is_foreign_key(key)) and key.partition("/")[0] not in _OWN and not _EXPORTED.search(key)
+        else None
+    )
 
 
 def file_resource(name: str) -> str:

@@ -48,8 +48,8 @@ class Gate(Protocol):
         """Return the authenticated user's name. Raises CallerError if authentication fails."""
         ...
 
-    async def check(self, user: str, call: Call, request: Any) -> None:
-        """Raise CallerError unless the user may make the call."""
+    async def check(self, user: str, call: Call, request: Any) -> Any:
+        """Return the request, bound to the collections that were checked. Raises CallerError if it is not allowed."""
         ...
 
     def seen(self, user: str, call: Call, reply: Any) -> Any:
@@ -123,7 +123,7 @@ class Calls:
     async def _handle(self, call: Call, request: Any, user: str) -> Any:
         """Check privileges and quota, run the call, and return the filtered reply."""
         if self.gate is not None:
-            await self.gate.check(user, call, request)
+            request = await self.gate.check(user, call, request)
             if call.sign is not None:
                 request = call.sign(request, user)
         if call.quota is not Quota.NONE:

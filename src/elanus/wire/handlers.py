@@ -85,7 +85,7 @@ async def metrics(frontend: Frontend, of_quotas: bool) -> tuple[StoredSize, ...]
 
 async def has_partition(frontend: Frontend, request: PartitionRequest) -> bool:
     """Return whether the collection, which must exist, has the partition."""
-    named = PartitionsRequest(database=request.database, collection=request.collection, partitions=(request.partition,))
+    named = request.about_same(PartitionsRequest, partitions=(request.partition,))
     try:
         return bool(await frontend.list_partitions(named))
     except PartitionNotFoundError:
@@ -94,7 +94,7 @@ async def has_partition(frontend: Frontend, request: PartitionRequest) -> bool:
 
 async def loaded_segments(frontend: Frontend, request: CollectionRequest) -> tuple[SegmentInfo, ...]:
     """Return the segments of a collection, which must be loaded."""
-    await loading_progress(frontend, PartitionsRequest(database=request.database, collection=request.collection))
+    await loading_progress(frontend, request.about_same(PartitionsRequest))
     return await frontend.list_segments(request)
 
 

@@ -17,7 +17,15 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.wire import handlers
-from elanus.wire.auth.required_privileges import ANYBODY, Need, needs, seen_collections, seen_databases, seen_sizes
+from elanus.wire.auth.required_privileges import (
+    ANYBODY,
+    DESCRIBE_IF_NAMED,
+    Need,
+    needs,
+    seen_collections,
+    seen_databases,
+    seen_sizes,
+)
 from elanus.wire.convert import (
     decode,
     decode_data,
@@ -401,8 +409,8 @@ _MAINTENANCE: Final = (
         lambda frontend, request: frontend.compaction_state(request), _of_reply(encode.compaction_state),
     ),
     Call(
-        "GetCompactionStateWithPlans", ANYBODY, Quota.NONE, decode.compaction_plans, handlers.compaction_plans,
-        _of_reply(encode.compaction_plans),
+        "GetCompactionStateWithPlans", DESCRIBE_IF_NAMED, Quota.NONE, decode.compaction_plans,
+        handlers.compaction_plans, _of_reply(encode.compaction_plans),
     ),
     Call(
         "GetPersistentSegmentInfo", needs("GetStatistics", "collection"), Quota.NONE,
@@ -434,7 +442,9 @@ _MAINTENANCE: Final = (
         "AllocTimestamp", ANYBODY, Quota.NONE, decode.nothing,
         lambda frontend, request: frontend.allocate_timestamp(), _of_reply(encode.timestamp),
     ),
-    Call("RunAnalyzer", ANYBODY, Quota.NONE, run_analyzer.request, run_analyzer.analysis, run_analyzer.results),
+    Call(
+        "RunAnalyzer", DESCRIBE_IF_NAMED, Quota.NONE, run_analyzer.request, run_analyzer.analysis, run_analyzer.results,
+    ),
     Call(
         "AddFileResource", needs("AddFileResource"), Quota.NONE, file_resources.added,
         lambda frontend, request: frontend.add_file_resource(request), _done, mutates=True,
@@ -504,7 +514,7 @@ _SNAPSHOTS: Final = (
         mutates=True,
     ),
     Call(
-        "GetRestoreSnapshotState", ANYBODY, Quota.NONE, snapshots.job,
+        "GetRestoreSnapshotState", needs("RestoreSnapshot"), Quota.NONE, snapshots.job,
         lambda frontend, request: frontend.snapshot_restores(request), _of_reply(snapshots.state),
     ),
     Call(
@@ -522,7 +532,7 @@ _ACCESS: Final = (
     Call(
         "UpdateCredential", needs("UpdateUser", "user"), Quota.NONE, rbac.changed_user,
         lambda frontend, request: frontend.update_user(request), _done, mutates=True,
-        refuse=partial(rbac.refused, 0, 30),
+        refuse=partial(rbac.refused, 0, 30), sign=rbac.changed_by,
     ),
     Call("ListCredUsers", needs("SelectOwnership"), Quota.NONE, decode.nothing, _policy, _of_reply(rbac.user_names)),
     Call("SelectUser", needs("SelectUser", "user"), Quota.NONE, rbac.user, _policy, rbac.users),

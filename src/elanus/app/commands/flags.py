@@ -60,10 +60,13 @@ FLAGS: Final[dict[str, Flag]] = {
         "certificate authority (CA) that must have signed client certificates (mutual TLS)",
     ),
     "--access": Flag("access.enabled", "", "require a password and enforce RBAC"),
+    "--reset-root-password": Flag(
+        "access.reset_root_password", "", "with --access: give root the password in $ELANUS_ROOT_PASSWORD"
+    ),
     "--log-level": Flag("logging.level", "LEVEL", "debug, info, warning or error"),
 }
 
-SECURITY: Final = ("--access", "--tls-certificate", "--tls-key", "--tls-authority")
+SECURITY: Final = ("--access", "--reset-root-password", "--tls-certificate", "--tls-key", "--tls-authority")
 
 
 def add(command: argparse.ArgumentParser, *names: str) -> None:

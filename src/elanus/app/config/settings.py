@@ -140,6 +140,13 @@ class AccessSettings(Section, frozen=True, kw_only=True):
             "loopback."
         ),
     ] = ""
+    reset_root_password: Annotated[
+        bool,
+        Meta(
+            description="Whether root gets that password at startup in an existing store too. Use it for one start, "
+            "when root's password is lost."
+        ),
+    ] = False
 
 
 class StorageSettings(Section, frozen=True, kw_only=True):

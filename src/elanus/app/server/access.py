@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import Final
 
+from elanus.access.changes import ChangePassword, user_of
 from elanus.access.passwords import check_password, hashed, matches
 from elanus.access.policy import ROOT
 from elanus.app.config.settings import ROOT_PASSWORD_VARIABLE, AccessSettings, ServerSettings, Settings, SettingsError
@@ -27,7 +28,14 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
     runtime = host.runtime
     if password := first_password(settings.access, os.environ):
         salt = bytes.fromhex("".join(runtime.random.token() for _ in range(SALT_TOKENS)))
-        await proxy.access.coordinator.set_first_password(await runtime.compute.run_aside(hashed, password, salt))
+        password_hash = await runtime.compute.run_aside(hashed, password, salt)
+        await proxy.access.coordinator.set_first_password(password_hash)
+        if settings.access.reset_root_password:
+            await _reset_root(proxy, host, password, password_hash)
+    elif settings.access.reset_root_password:
+        raise SettingsError(
+            f"--reset-root-password needs the new password in {ROOT_PASSWORD_VARIABLE} or access.root_password_file"
+        )
     await proxy.access.ask(node_id)
     root = proxy.rights().user(ROOT)
     if is_wide(settings.server) and root is not None and matches(WELL_KNOWN, root.password_hash):
@@ -37,6 +45,18 @@ async def control_access(wire: ClientServer, proxy: Proxy, node_id: int, host: H
             "for an existing one, start with --host 127.0.0.1, change the password of root, and restart"
         )
     wire.control_access(AccessGate(proxy, Logins(runtime)))
+
+
+async def _reset_root(proxy: Proxy, host: Host, password: str, password_hash: str) -> None:
+    """Give root the password unless it already has it, since every process of the server calls this."""
+    root = user_of(await proxy.policy(), ROOT)
+    old_hash = "" if root is None else root.password_hash
+    if not await host.runtime.compute.run_aside(matches, password, old_hash):
+        now_ms = host.runtime.clock.now_ms()
+        await proxy.change_policy(
+            ChangePassword(user=ROOT, old_hash=old_hash, password_hash=password_hash, modified_ms=now_ms)
+        )
+        host.events.info("access.root_password_reset")
 
 
 def lets_everybody_in(settings: Settings) -> bool:

@@ -14,6 +14,7 @@ from elanus.model.requests import CollectionRequest
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Coordinator
 from elanus.nodes.proxy.collection_info import CollectionEntry
+from elanus.nodes.proxy.ddl.names import located
 
 COLLECTION_COUNT_MAX: Final = 4096
 
@@ -42,13 +43,7 @@ class CollectionCache:
     async def fetch(self, request: CollectionRequest) -> CollectionEntry:
         """Fetch a fresh entry from the coordinator and cache it."""
         generation = self._generation
-        view = await self._coordinator.describe(
-            CollectionRequest(
-                database=request.database or DEFAULT_DATABASE,
-                collection=request.collection,
-                collection_id=request.collection_id,
-            )
-        )
+        view = await self._coordinator.describe(located(request.about_same(CollectionRequest)))
         entry = CollectionEntry(view, self._services)
         if generation == self._generation:
             self._keep(key_of(request), entry)
@@ -81,4 +76,6 @@ class CollectionCache:
 
 def key_of(request: CollectionRequest) -> Key:
     """Return the request's cache key."""
-    return (request.database or DEFAULT_DATABASE, request.collection) if request.collection else request.collection_id
+    if request.authorized_id or not request.collection:
+        return request.authorized_id or request.collection_id
+    return request.database or DEFAULT_DATABASE, request.collection

@@ -13,6 +13,7 @@ from elanus.model.errors import (
     DatabaseNotFoundError,
 )
 from elanus.model.requests import (
+    NO_COLLECTION,
     CollectionRequest,
 )
 from elanus.model.schema import DEFAULT_DATABASE
@@ -114,16 +115,14 @@ class Proxy(Frontend, ProxyCache):
         """Return the current privileges. Raises UnavailableError if the cached policy has expired."""
         return self.access.rights()
 
-    async def place_of(self, request: CollectionRequest) -> tuple[str, str]:
-        """Resolve a name, alias or id to the collection's (database, name).
-
-        For an unknown collection, returns the name as given, or two empty strings for an id.
-        """
+    async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
+        """Return the database, name and id of a collection; see `wire.auth.authorize.Known`."""
         try:
             known = (await self._cache.get(request)).view.description
         except (CollectionNotFoundError, DatabaseNotFoundError):
-            return (request.database or DEFAULT_DATABASE, request.collection) if request.collection else ("", "")
-        return known.database, known.name
+            database = (request.database or DEFAULT_DATABASE) if request.collection else ""
+            return database, request.collection, NO_COLLECTION
+        return known.database, known.name, known.collection_id
 
     async def allot(self, part: int, grows: bool) -> int:
         """See `contracts.ProxyCache`."""

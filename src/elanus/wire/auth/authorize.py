@@ -1,56 +1,71 @@
-"""The access check before each call: authentication, then RBAC authorization.
+"""The RBAC check before each call. `access.authorize` decides; this module finds the objects that it decides about.
 
-`access.authorize` makes the decision. This module supplies its inputs: the privilege from the RPC table and the objects
-that the request names, with aliases resolved to their collections. A denial is the same whether or not the object
-exists.
+A collection's name or alias is resolved once. The privilege is checked for the collection that it resolves to, and the
+request then carries that collection's id (`CollectionRequest.authorized_id`), so the action reaches the same collection
+even if the name moves meanwhile. A grant on a whole database covers whatever a name in it resolves to, so such requests
+need no id. A job belongs to its collection, whichever database the caller names.
+
+A refusal is the same whether or not the object exists.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, Protocol
+
+from msgspec.structs import replace
 
 from elanus.access.authorize import Rights
 from elanus.access.grants import GrantQuestion
 from elanus.access.policy import ANY
 from elanus.access.privileges import PRIVILEGES, ObjectType, PrivilegeLevel
 from elanus.model.caller import Caller
-from elanus.model.errors import NotPermittedError
+from elanus.model.errors import BadParameterError, DatabaseNotFoundError, ImportFailedError, NotPermittedError
+from elanus.model.imports import ImportJobReply, ImportJobsRequest
 from elanus.model.requests import AddFieldRequest, CollectionRequest, Request
 from elanus.model.schema import DEFAULT_DATABASE
+from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Logins
 from elanus.wire.auth.required_privileges import Need
 from elanus.wire.rpc_spec import Call
 
-_COLLECTION: Final = ("collection",)
-_ADDING: Final = Need("AddCollectionField", _COLLECTION)
+_ADDING: Final = Need("AddCollectionField", ("collection",))
+_ID_FIELDS: Final = {"collection": "authorized_id", "alias": "authorized_alias_id"}
+"""For each request field that names a collection, the field that receives its id."""
 
 
 class Known(Protocol):
-    """The proxy's view of access control."""
+    """What the gate needs from the proxy."""
 
     def rights(self) -> Rights:
-        """Return the rights of the newest policy. Raises UnavailableError if the cached policy may be stale."""
+        """Return the rights of the newest policy. Raises UnavailableError if the cached policy has expired."""
         ...
 
-    async def place_of(self, request: CollectionRequest) -> tuple[str, str]:
-        """Resolve a collection name, alias or id to (database, collection name).
+    async def resolve(self, request: CollectionRequest) -> tuple[str, str, int]:
+        """Return the database, name and id of the collection that a name, alias or id refers to.
 
-        If there is no such collection, return the given names, or two empty strings for an id.
+        If there is none, return the given names, or empty ones for an id, and `NO_COLLECTION`.
         """
         ...
 
+    async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]: ...
+
+    async def snapshot_restores(self, request: RestoreJobsRequest) -> tuple[SnapshotRestoreReply, ...]: ...
+
 
 class Subject(NamedTuple):
-    """An object that a request refers to. `name` is `*` if the request names none."""
+    """An object that a request refers to, by `name` or `collection_id`; the name `*` stands for the whole database.
+
+    `field` is the request field that holds the name.
+    """
 
     database: str
     name: str
     collection_id: int = 0
+    field: str = ""
 
 
 class AccessGate:
-    """The RBAC implementation of `wire.dispatch.Gate`."""
+    """Implements `wire.dispatch.Gate`."""
 
     def __init__(self, known: Known, logins: Logins) -> None:
         self._known = known
@@ -60,70 +75,100 @@ class AccessGate:
         while True:
             rights = self._known.rights()
             user = await self._logins.user_of(caller, rights)
-            if rights is self._known.rights():  # The policy did not change during the check.
+            if rights is self._known.rights():  # The password was not changed while it was checked.
                 return user
 
-    async def check(self, user: str, call: Call, request: Any) -> None:
-        # Adding a field needs the same privilege through either RPC.
+    async def check(self, user: str, call: Call, request: Any) -> Any:
+        # Adding a field takes the same privilege by either call.
         need = _ADDING if isinstance(request, AddFieldRequest) else call.need
-        if not need.privilege:
-            return
-        is_plain = need.fields == _COLLECTION and not need.into
-        if is_plain and isinstance(request, CollectionRequest) and request.collection:
-            # Fast path for searches and writes: the same check as below, in a third of the time.
-            place = await self._known.place_of(request)
-            if self._known.rights().allows(user, need.privilege, *place):
-                return
-        if isinstance(request, GrantQuestion) and self._known.rights().has_role(user, request.role):
-            return  # Users may always list the grants of their own roles.
-        for subject in subjects_of(need, request):
-            if not await self._allows(user, need.privilege, subject):
-                raise NotPermittedError(need.privilege, user, subject.database)
+        if not need.privilege or (need.is_open_otherwise and not _names_collection(request)):
+            return request
+        rights = self._known.rights()
+        if rights.allows(user, need.privilege, ANY, ANY):
+            return request
+        if isinstance(request, GrantQuestion) and rights.has_role(user, request.role):
+            return request  # Every user may see the grants of their own roles.
+        if isinstance(request, ImportJobsRequest | RestoreJobsRequest) and request.job_id is not None:
+            if not await self._owns_job(user, need.privilege, request):
+                raise NotPermittedError(need.privilege, user, request.database or DEFAULT_DATABASE)
+            return request
+        is_about_cluster = not need.fields and PRIVILEGES[need.privilege].level is PrivilegeLevel.CLUSTER
+        if is_about_cluster or not _has_request(request):
+            # Decided in the default database: all privileges on another one give no say over users or databases.
+            await self._authorize(user, need.privilege, Subject(DEFAULT_DATABASE, ANY))
+            return request
+        return await self._checked(user, need, request)
 
-    async def _allows(self, user: str, privilege: str, subject: Subject) -> bool:
-        """Return whether the user has the privilege on the subject. Users have all privileges on themselves."""
-        database, name, collection_id = subject
+    async def _checked(self, user: str, need: Need, request: Any) -> Any:
+        """Check a request, or each request in a tuple, and return it with the ids that its names resolved to."""
+        if isinstance(request, tuple):
+            return tuple([await self._checked(user, need, part) for part in request])
+        if isinstance(request, Request):
+            for subject in subjects_of(need, request):
+                collection_id = await self._authorize(user, need.privilege, subject)
+                if collection_id and subject.field in _ID_FIELDS:
+                    request = replace(request, **{_ID_FIELDS[subject.field]: collection_id})
+        return request
+
+    async def _authorize(self, user: str, privilege: str, subject: Subject) -> int:
+        """Return the id that the subject resolved to, or 0 if it needed no resolving. Raises NotPermittedError."""
+        database, name, collection_id, _ = subject
         if PRIVILEGES[privilege].object_type is ObjectType.USER:
-            if name == user:
-                return True
-        elif name != ANY:
+            if name == user:  # Users may do everything about themselves.
+                return 0
+        elif collection_id or (name != ANY and not self._known.rights().allows(user, privilege, database, ANY)):
             request = CollectionRequest(database=database, collection=name, collection_id=collection_id)
-            database, name = await self._known.place_of(request)
-        return self._known.rights().allows(user, privilege, database, name)
+            database, name, collection_id = await self._known.resolve(request)
+        if not self._known.rights().allows(user, privilege, database, name):
+            raise NotPermittedError(privilege, user, subject.database)
+        return collection_id
+
+    async def _owns_job(self, user: str, privilege: str, request: ImportJobsRequest | RestoreJobsRequest) -> bool:
+        """Return whether the user has the privilege on the job's collection: an import's target, a restore's source.
+
+        Once that collection is gone, the job belongs to its database.
+        """
+        try:
+            if isinstance(request, ImportJobsRequest):
+                (imported,) = await self._known.import_jobs(request)
+                database, collection_id = imported.database, imported.collection_id
+            else:
+                (restored,) = await self._known.snapshot_restores(request)
+                database, collection_id = restored.database, restored.source_id
+        except (BadParameterError, DatabaseNotFoundError, ImportFailedError):  # There is no such job.
+            return self._known.rights().allows(user, privilege, request.database or DEFAULT_DATABASE, ANY)
+        home, name = "", ""
+        if collection_id:
+            home, name, _ = await self._known.resolve(CollectionRequest(collection_id=collection_id))
+        elif self._known.rights().allows(user, "RestoreExternalSnapshot", DEFAULT_DATABASE, ANY):
+            return True
+        return self._known.rights().allows(user, privilege, home or database, name or ANY)
 
     def seen(self, user: str, call: Call, reply: Any) -> Any:
         return reply if call.seen is None else call.seen(self._known.rights(), user, reply)
 
 
-def subjects_of(need: Need, request: Any) -> Iterator[Subject]:
-    """Yield the objects that the request needs the privilege on.
-
-    Cluster-level privileges are checked in the default database, so full rights in another database give no control
-    over users or other databases.
-    """
-    is_about_cluster = not need.fields and PRIVILEGES[need.privilege].level is PrivilegeLevel.CLUSTER
-    parts = [] if is_about_cluster else list(_parts(request))
-    if not parts:
-        yield Subject(DEFAULT_DATABASE, ANY)
-    for part in parts:
-        database = part.database or DEFAULT_DATABASE
-        named = [name for field in need.fields for name in _names(getattr(part, field, ""))]
-        for name in named:
-            yield Subject(database, name)
-        if not named:
-            number = getattr(part, "collection_id", 0) if need.fields else 0
-            yield Subject(database, "" if number else ANY, number)
-        if need.into and getattr(part, need.into):
-            yield Subject(getattr(part, need.into), ANY)
+def subjects_of(need: Need, request: Request) -> list[Subject]:
+    """Return the objects on which the request needs the privilege."""
+    database = request.database or DEFAULT_DATABASE
+    subjects = [
+        Subject(database, name, 0, field) for field in need.fields for name in _names(getattr(request, field, ""))
+    ]
+    if not subjects:
+        collection_id = getattr(request, "collection_id", 0) if need.fields else 0
+        subjects.append(Subject(database, "" if collection_id else ANY, collection_id))
+    if need.into and getattr(request, need.into):
+        subjects.append(Subject(getattr(request, need.into), ANY))
+    return subjects
 
 
-def _parts(request: Any) -> Iterator[Request]:
-    """Yield the requests in a request value, which may be a nested tuple that also holds other values."""
-    if isinstance(request, Request):
-        yield request
-    elif isinstance(request, tuple):
-        for part in request:
-            yield from _parts(part)
+def _names_collection(request: Any) -> bool:
+    return isinstance(request, CollectionRequest) and bool(request.collection or request.collection_id)
+
+
+def _has_request(request: Any) -> bool:
+    """Return whether a decoded value is a request, or a tuple that contains one."""
+    return isinstance(request, Request) or (isinstance(request, tuple) and any(map(_has_request, request)))
 
 
 def _names(value: str | tuple[str, ...]) -> tuple[str, ...]:

@@ -22,9 +22,12 @@ class Need:
     privilege: str = ""
     fields: tuple[str, ...] = ()
     into: str = ""
+    is_open_otherwise: bool = False
+    """Whether a request that names no collection needs no privilege."""
 
 
 ANYBODY: Final = Need()
+DESCRIBE_IF_NAMED: Final = Need("DescribeCollection", ("collection",), is_open_otherwise=True)
 
 
 def needs(privilege: str, *fields: str, into: str = "") -> Need:

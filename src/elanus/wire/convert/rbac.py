@@ -49,6 +49,12 @@ def new_user(data: bytes, database: str) -> NewUserRequest:
     return NewUserRequest(user=message.username, password=password, description=message.description)
 
 
+def changed_by(request: PasswordRequest, caller: str) -> PasswordRequest:
+    """Mark the request as a reset if root sets another user's password without giving the old one."""
+    is_reset = caller == ROOT and request.user != ROOT and not request.old_password
+    return msgspec.structs.replace(request, is_reset=is_reset)
+
+
 def changed_user(data: bytes, database: str) -> PasswordRequest:
     message = parse("UpdateCredentialRequest", data)
     return PasswordRequest(

@@ -101,7 +101,7 @@ async def analysis(frontend: Frontend, asked: AnalyzeRequest) -> Analysis:
     if not asked.field:
         raise RequestError("must set field name when collection name was set")
     description = await frontend.describe_collection(asked)
-    await loading_progress(frontend, PartitionsRequest(database=asked.database, collection=asked.collection))
+    await loading_progress(frontend, asked.about_same(PartitionsRequest))
     field = description.schema.field(asked.field)
     if field is None:
         raise FieldNotFoundError(asked.field)

@@ -114,7 +114,7 @@ def jobs(data: bytes, database: str) -> RestoreJobsRequest:
 
 async def describe(frontend: Frontend, request: SnapshotRequest) -> SnapshotReply:
     """Return the named snapshot. Raises SnapshotNotFoundError if it does not exist."""
-    known = CollectionRequest(database=request.database, collection=request.collection)
+    known = request.about_same(CollectionRequest)
     found = [reply for reply in await frontend.list_snapshots(known) if reply.name == request.name]
     if not found:
         raise SnapshotNotFoundError(request.name)

@@ -41,9 +41,10 @@ class NewUserBody(UserBody, frozen=True, kw_only=True):
     password: b.Text
 
 
-class PasswordBody(NewUserBody, frozen=True, kw_only=True):
-    """A password change. `password` is the current password."""
+class PasswordBody(UserBody, frozen=True, kw_only=True):
+    """`password` is the current one. Root may omit it to reset another user's password."""
 
+    password: str = ""
     new_password: b.Text
 
 

@@ -10,6 +10,7 @@ from elanus.model.errors import (
     AliasedCollectionNotFoundError,
     AliasExistsError,
     AliasNameConflictError,
+    AliasNotFoundError,
 )
 from elanus.model.requests import (
     AliasReply,
@@ -36,9 +37,11 @@ class AliasDdl(Service):
                 if known.record.collection_id == record.collection_id:
                     await self.leader.confirm()
                     return
-                other = catalog.collections[known.record.collection_id].record.name
+                # A caller with a grant on one collection is not told the name of another.
+                name = catalog.collections[known.record.collection_id].record.name
+                other = "" if request.authorized_id else f": {name}"
                 raise AliasExistsError(
-                    database.name, request.alias, prefix=f"{request.alias} is alias to another collection: {other}"
+                    database.name, request.alias, prefix=f"{request.alias} is alias to another collection{other}"
                 )
             alias = Alias(database_id=database.database_id, name=request.alias, collection_id=record.collection_id)
             await self.ddl.commit(create(alias), record.collection_id)
@@ -55,6 +58,7 @@ class AliasDdl(Service):
                 raise AliasedCollectionNotFoundError(request.collection)
             record = catalog.collection(request).record
             old = catalog.alias(request.database, request.alias)
+            _check_authorized(request, old.record)
             moved = msgspec.structs.replace(old.record, collection_id=record.collection_id)
             await self.ddl.commit(replace(old, moved), record.collection_id)
             await self.ddl.changed(old.record.collection_id)
@@ -67,6 +71,7 @@ class AliasDdl(Service):
             database = catalog.database(request.database).record
             old = catalog.aliases.get((database.database_id, request.alias))
             if old is not None:
+                _check_authorized(request, old.record)
                 await self.ddl.commit(remove(old), old.record.collection_id)
                 await self.ddl.changed(old.record.collection_id)
 
@@ -74,6 +79,7 @@ class AliasDdl(Service):
     async def describe_alias(self, request: AliasRequest) -> AliasReply:
         catalog = self.leader.catalog
         alias = catalog.alias(request.database, request.alias).record
+        _check_authorized(request, alias)
         name = catalog.collections[alias.collection_id].record.name
         return AliasReply(request.database or DEFAULT_DATABASE, alias.name, name)
 
@@ -87,3 +93,9 @@ class AliasDdl(Service):
             for (home, name), stored in sorted(catalog.aliases.items())
             if home == database.database_id and wanted in (0, stored.record.collection_id)
         )
+
+
+def _check_authorized(request: AliasRequest, alias: Alias) -> None:
+    """Raise AliasNotFoundError if the alias has moved to another collection since the caller's grant was checked."""
+    if request.authorized_alias_id not in (0, alias.collection_id):
+        raise AliasNotFoundError(request.database or DEFAULT_DATABASE, request.alias)

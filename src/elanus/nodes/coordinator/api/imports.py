@@ -59,7 +59,11 @@ class BulkImport(Service):
             one
             for one in reversed(leader.imports.replies())
             if (request.job_id == one.job_id)
-            or (request.job_id is None and one.database == database.name and wanted in (0, one.collection_id))
+            or (
+                request.job_id is None
+                and wanted in (0, one.collection_id)
+                and (leader.catalog.database_of(one.collection_id) or one.database) == database.name
+            )
         ]
         if request.job_id is not None and not found:
             raise ImportFailedError(f"import job does not exist, jobID={request.job_id}")

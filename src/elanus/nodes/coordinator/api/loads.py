@@ -304,9 +304,7 @@ def partitions_left(leader: Leader, record: Collection, request: PartitionsReque
 
 def load_state(leader: Leader, request: PartitionsRequest) -> LoadState:
     """Return the load state and progress of a collection or some of its partitions."""
-    record = leader.catalog.collection(
-        CollectionRequest(database=request.database, collection=request.collection, collection_id=request.collection_id)
-    ).record
+    record = leader.catalog.collection(request).record
     loaded = loaded_partition_ids(leader, record)
     wanted = _partition_ids(record, request.partitions)
     if loaded is None or not set(wanted) <= set(loaded):

@@ -76,18 +76,26 @@ class Snapshots(Service):
 
     # --- snapshots --------------------------------------------------------------------------------------------------
     async def _found(self, request: CollectionRequest) -> list[tuple[Stored[MomentRecord], KeptSnapshot]]:
-        """Return a collection's snapshots, matching its current or former name. An empty name matches the database."""
-        database = request.database or DEFAULT_DATABASE
-        home = self.leader.catalog.databases.get(database)
-        known = None if home is None else self.leader.catalog.find(home.record.database_id, request.collection)
-        collection_id = 0 if known is None else known.record.collection_id
+        """Return the snapshots of the collection that the request names, or of its database if it names none.
+
+        A snapshot belongs to its collection's id. The name that the collection had also finds it, but only for callers
+        whose grant covers the database: any user could give that name to a collection of their own.
+        """
+        catalog, database = self.leader.catalog, request.database or DEFAULT_DATABASE
+        home = catalog.databases.get(database)
+        known = None if home is None else catalog.find(home.record.database_id, request.collection)
+        collection_id = request.authorized_id or (0 if known is None else known.record.collection_id)
         return [
             (stored, snapshot)
             for stored in await self.leader.keeping.snapshots()
             if (snapshot := stored.record.snapshot) is not None
             and (
                 snapshot.collection_id == collection_id
-                or (snapshot.database == database and request.collection in ("", snapshot.collection))
+                or (
+                    not request.authorized_id
+                    and request.collection in ("", snapshot.collection)
+                    and (catalog.database_of(snapshot.collection_id) or snapshot.database) == database
+                )
             )
         ]
 
@@ -177,7 +185,8 @@ class Snapshots(Service):
                 job = SnapshotRestore(
                     snapshot_id=stored.record.moment_id,
                     snapshot=snapshot.name,
-                    database=request.new_database or snapshot.database,
+                    source_id=snapshot.collection_id,
+                    database=request.new_database or request.database or DEFAULT_DATABASE,
                     collection=request.new_name,
                     started_ms=self.leader.context.runtime.clock.now_ms(),
                 )
@@ -301,6 +310,7 @@ class Snapshots(Service):
                 if request.job_id is not None
                 else (request.database or DEFAULT_DATABASE) == job.database
                 and request.collection in ("", job.collection)
+                and (not request.authorized_id or request.authorized_id in record.collection_ids)
             )
         ]
         if request.job_id is not None and not found:
@@ -317,6 +327,7 @@ class Snapshots(Service):
             job_id=record.restore_id,
             snapshot=job.snapshot,
             collection=job.collection,
+            source_id=job.source_id,
             state=state,
             progress=100 if state is SnapshotRestoreState.COMPLETED else progress,
             started_ms=job.started_ms,

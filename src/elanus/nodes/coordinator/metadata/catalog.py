@@ -169,11 +169,13 @@ class Catalog:
 
     def collection(self, request: CollectionRequest) -> Stored[Collection]:
         """Resolve a request's collection by name, alias or id. Raises CollectionNotFoundError."""
-        if not request.collection and request.collection_id:
-            known = self.collections.get(request.collection_id)
+        if request.authorized_id or (not request.collection and request.collection_id):
+            known = self.collections.get(request.authorized_id or request.collection_id)
             if known is not None and known.record.state is CollectionState.CREATED:
                 return known
-            raise CollectionNotFoundError(request.database or DEFAULT_DATABASE, request.collection_id)
+            raise CollectionNotFoundError(
+                request.database or DEFAULT_DATABASE, request.collection or request.collection_id
+            )
         database = self.database(request.database).record
         found = self.find(database.database_id, request.collection)
         if found is None:
@@ -220,6 +222,13 @@ class Catalog:
     def database_properties(self, database_id: int) -> Mapping[str, str]:
         database = self._databases_by_id.get(database_id)
         return {} if database is None else database.properties
+
+    def database_of(self, collection_id: int) -> str:
+        """Return the name of the database that a collection is in now; empty if it was dropped."""
+        known = self.collections.get(collection_id)
+        if known is None or known.record.state is not CollectionState.CREATED:
+            return ""
+        return self.database_name(known.record.database_id)
 
     def database_name(self, database_id: int) -> str:
         return self._databases_by_id[database_id].name

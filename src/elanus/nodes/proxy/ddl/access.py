@@ -70,7 +70,7 @@ class AccessCalls:
         check_password(request.password)
         user = user_of(await self._coordinator.policy(), request.user)
         old_hash = "" if user is None else user.password_hash
-        if not await self._aside(matches, request.old_password, old_hash):
+        if not (request.is_reset and user) and not await self._aside(matches, request.old_password, old_hash):
             raise WrongPasswordError(request.user)
         change = ChangePassword(
             user=request.user,

@@ -1,5 +1,4 @@
-"""The gate before a real proxy: whoever has every right on one database gets no further than that, by any way to name
-what lies elsewhere."""
+"""Authorization in front of a real proxy: full privileges on one database give no access to another."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ from elanus.wire.rpc_table import CALLS
 from tests.nodes.node_calls import Client, run
 
 OWNERS: Final = {"ada": "default", "bo": "vault"}
-"""Users, and the database in which each may do everything."""
+"""Each user, and the database on which the user has all privileges."""
 POLICY: Final = Policy(
     version=99,
     users=tuple(User(name=user, password_hash="x", roles=(user,)) for user in OWNERS),
@@ -31,7 +30,7 @@ POLICY: Final = Policy(
 
 
 async def refusal(world: World, user: str, name: str, database: str = "", **fields: Any) -> str:
-    """Why the gate refuses a message of these fields; empty: it does not. `database`: the connection's own."""
+    """Return why the request is denied, or '' if it is allowed. `database` is the connection's database."""
     gate, call = AccessGate(world.proxy, cast("Any", None)), CALLS[name]
     request = call.decode(messages().methods[name].request(**fields).SerializeToString(), database)
     try:
@@ -41,7 +40,7 @@ async def refusal(world: World, user: str, name: str, database: str = "", **fiel
     return ""
 
 
-def test_rights_on_a_database_end_there() -> None:
+def test_privileges_do_not_cross_databases() -> None:
     async def scenario(world: World) -> None:
         client, proxy = Client(world), world.proxy
         await proxy.create_database(DatabaseRequest(database="vault"))

@@ -1,8 +1,8 @@
-"""Writers, readers, upkeep, failing logs, kills and power cuts at once, in an order drawn from a seed.
+"""Seeded chaos test: concurrent writers, readers and maintenance, with WAL failures, kills and power cuts.
 
-Each writer owns some keys and knows for each what it may hold: after an acknowledged write exactly that, after an
-unknown outcome either. Whatever happens, Strong reads answer within that, no key is counted twice, and in the end all
-invariants hold.
+Each writer owns some keys and tracks their possible values: exactly one after an acknowledged write, old or new after
+an unknown outcome. Strong reads must return a possible value, no key may be counted twice, and all invariants must hold
+at the end.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CALL_S_MAX = 60.0
 
 
 class FlakyWriter:
-    """Fails now and then, in every way the port allows."""
+    """A WAL writer that fails intermittently, in every way its interface allows."""
 
     def __init__(self, writer: LogWriter, log: FlakyLog) -> None:
         self._writer = writer
@@ -74,7 +74,7 @@ class FlakyLog:
 
 
 class Flaky:
-    """Gives the roles of every life such a log."""
+    """Gives the roles of every incarnation a `FlakyLog`."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
@@ -107,7 +107,7 @@ class Chaos:
         self.acknowledged = 0
 
     async def call(self, coroutine: Any) -> Any:
-        """The answer, or None when nobody will ever know."""
+        """Return the result, or None if the outcome is unknown."""
         await self.up.wait()
         job = asyncio.ensure_future(asyncio.wait_for(coroutine, CALL_S_MAX))
         self.calls.add(job)
@@ -146,7 +146,7 @@ class Chaos:
         return possible
 
     async def compare(self, possible: dict[int, set[int | None]]) -> None:
-        """Exact keys, and as many rows as keys."""
+        """Assert that every key has a possible value and exactly one row."""
         known = {key: set(values) for key, values in possible.items()}
         among = f"id in {sorted(possible)}"
         try:
@@ -238,5 +238,5 @@ def test_nothing_acknowledged_is_lost_doubled_or_revived(seed: int) -> None:
 @pytest.mark.apart
 @pytest.mark.parametrize("seed", [*range(3, 6), *range(1000, 1120)])
 @pytest.mark.sampled(6)
-def test_the_same_from_many_seeds(seed: int) -> None:
+def test_chaos_over_many_seeds(seed: int) -> None:
     chaos(seed)

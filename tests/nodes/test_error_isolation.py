@@ -1,4 +1,4 @@
-"""Errors that nobody foresaw: they end the work that met them, and neither the process nor any that starts later."""
+"""An unexpected error fails only the operation that hit it, not the process or later restarts."""
 
 from __future__ import annotations
 
@@ -36,13 +36,12 @@ Step = Callable[["Other"], Awaitable[None]]
 
 
 class Injected(Exception):
-    """Nothing catches it by name."""
+    """An error that no handler catches by name."""
 
 
 @coroutine
 def broken(steps: Coroutine[Any, Any, None], place: int) -> Generator[Any, Any, bool]:
-    """Take the steps, with an error at the place-th point at which they wait, after what they wait for was done.
-    Whether they came there."""
+    """Run `steps`, injecting an error after its `place`-th await completes. Return whether that point was reached."""
     for number in count():
         is_there = number == place
         try:
@@ -54,7 +53,7 @@ def broken(steps: Coroutine[Any, Any, None], place: int) -> Generator[Any, Any, 
 
 
 class Faults:
-    """What is wrong with a world's coordinator, and what it reported."""
+    """The faults injected into a coordinator, and the faults it reported."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.place = -1
@@ -73,7 +72,7 @@ class Faults:
         await self._to_the_end(lead, steps if place < 0 else take(), name)
 
     def heard(self, world: World) -> None:
-        """Faults are expected from now on, until the next start."""
+        """Expect fault reports from now until the next restart."""
         tasks = world.process.runtime.tasks
         assert isinstance(tasks, LoopTasks)
         tasks.on_fault = lambda name, error: self.reported.append(name)
@@ -89,7 +88,7 @@ def extra_field(number: int) -> FieldSchema:
 
 
 class Other:
-    """A collection that is defined, and the calls that bring it to where a definition has something to do."""
+    """A second collection, with the calls that set up each DDL operation."""
 
     name = "other"
 
@@ -144,13 +143,13 @@ STEPS: dict[str, tuple[Step, Step]] = {
     "drop partition": (Other.create_partition, Other.drop_partition),
     "drop": (Other.ensure, Other.drop),
 }
-"""By definition: what makes it possible, and itself."""
+"""For each DDL operation: its setup, and the operation itself."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.extended)])
-def test_an_error_at_any_place_of_a_definition_ends_that_alone(faults: Faults, stride: int) -> None:
-    """What was defined is whole or not there, the same in memory and in the store, and everything goes on."""
+def test_error_at_any_step_of_ddl_fails_only_that_operation(faults: Faults, stride: int) -> None:
+    """The operation is atomic, memory and store agree, and the server keeps working."""
 
     async def scenario(world: World) -> None:
         faults.heard(world)
@@ -169,7 +168,7 @@ def test_an_error_at_any_place_of_a_definition_ends_that_alone(faults: Faults, s
                 if not faults.was_there:
                     break
                 assert len(faults.reported) > heard, f"{name}: the error at place {place} was hidden"
-            assert place > 2, name  # each waits a few times at least
+            assert place > 2, name  # every operation awaits at least a few times
         assert await client.ids() == [1]
         known = await read_definitions(world.proxy)
         await world.restart()
@@ -180,8 +179,8 @@ def test_an_error_at_any_place_of_a_definition_ends_that_alone(faults: Faults, s
     run(scenario)
 
 
-def test_a_definition_that_always_fails_is_taken_back(faults: Faults, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its intent is stored when it fails, and every coordinator that starts finds it."""
+def test_permanently_failing_ddl_is_rolled_back(faults: Faults, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its intent is already stored when it fails, so every new coordinator finds it."""
     creates, alters = ShardDdl._create_collection, ShardDdl._alter_schema
 
     async def fail_at_the_end(self: Any, intent: Any, body: Any) -> None:
@@ -223,8 +222,8 @@ def _fail(*_: Any) -> Any:
     raise Injected
 
 
-def test_what_cannot_be_taken_back_is_set_aside(faults: Faults, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Everything else is served, also by the process that starts next, and the collection can be dropped."""
+def test_ddl_that_cannot_be_rolled_back_is_quarantined(faults: Faults, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other collections are still served, even after a restart, and this one can be dropped."""
 
     async def scenario(world: World) -> None:
         faults.heard(world)
@@ -250,8 +249,8 @@ def test_what_cannot_be_taken_back_is_set_aside(faults: Faults, monkeypatch: pyt
     run(scenario)
 
 
-def test_a_definition_that_no_transaction_holds_is_refused() -> None:
-    """It would be stored twice at once: as it is, and as a version of the schema."""
+def test_ddl_too_large_for_one_transaction_is_rejected() -> None:
+    """The transaction would store the schema twice: as the current one and as a version."""
 
     async def scenario(world: World) -> None:
         client = Client(world)

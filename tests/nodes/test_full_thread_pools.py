@@ -1,4 +1,4 @@
-"""Where no thread has room for more, calls are refused or done later. No task ends by it, and with it a process."""
+"""When thread pools are full, calls are rejected or retried, and no task or process dies."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class BusyCompute(InlineCompute):
-    """Refuses every second call for the disk, beginning with the first."""
+    """Rejects every other disk call, starting with the first."""
 
     def __init__(self) -> None:
         super().__init__(0)
@@ -44,7 +44,7 @@ class BusyCompute(InlineCompute):
         return await self.run(function, *arguments)
 
 
-def test_a_write_that_finds_no_thread_is_refused_and_the_log_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_is_rejected_when_pool_is_full_and_wal_stays_open(monkeypatch: pytest.MonkeyPatch) -> None:
     async def full(*_: object) -> None:
         raise OverloadedError("serving: too many calls wait")
 
@@ -64,7 +64,7 @@ def test_a_write_that_finds_no_thread_is_refused_and_the_log_goes_on(monkeypatch
     run(scenario)
 
 
-def test_a_follower_misses_nothing_that_it_could_not_decode_at_once() -> None:
+def test_follower_retries_decoding_without_missing_records() -> None:
     async def main(runtime: Runtime) -> None:
         store = MemoryObjectStore()
         writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
@@ -85,7 +85,7 @@ def test_a_follower_misses_nothing_that_it_could_not_decode_at_once() -> None:
     virtual_time.run(main)
 
 
-def test_a_log_that_finds_no_thread_for_a_batch_is_opened_again() -> None:
+def test_wal_can_be_reopened_after_pool_rejects_batch() -> None:
     async def main(runtime: Runtime) -> None:
         writer = await FileLog(runtime, "/wal").open(PCHANNEL, 1, ORIGIN, confirmed)
         await writer.append([b"first"])

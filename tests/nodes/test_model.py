@@ -1,5 +1,8 @@
-"""The composition against a plain dict: any sequence of writes, flushes, compactions, releases, restarts and power cuts
-leaves Strong reads equal to the model, counted before equal keys are merged; the past stays readable."""
+"""The standalone server checked against a dict.
+
+After any sequence of writes, flushes, compactions, releases, restarts and power cuts, Strong reads match the model
+(counts include duplicate keys), and older timestamps remain readable.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,7 @@ STEPS = st.lists(st.one_of(WRITES, WRITES, UPKEEP), min_size=3, max_size=22)
 
 
 class Player:
-    """Plays steps on a world and its model."""
+    """Applies steps to both the server and the model."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -174,7 +177,7 @@ def test_any_sequence_of_steps_equals_the_model(steps: list[Any], codec: bool, s
 @pytest.mark.extended
 @settings(max_examples=100, suppress_health_check=[HealthCheck.too_slow])
 @stories
-def test_so_do_many_more(steps: list[Any], codec: bool, seed: int) -> None:
+def test_many_more_sequences_equal_the_model(steps: list[Any], codec: bool, seed: int) -> None:
     play(steps, codec, seed)
 
 

@@ -1,5 +1,4 @@
-"""Every rule that keeps data is a switch: with one component broken in one way, the same scenario and the same checks
-must fail. A rule whose breaking nobody notices is not tested."""
+"""Mutation tests of the durability rules: with one component broken, the scenarios and invariants must fail."""
 
 from __future__ import annotations
 
@@ -42,7 +41,7 @@ from tests.nodes.node_calls import Client, at, row, rows, run
 
 # --- scenarios ------------------------------------------------------------------------------------------------------
 async def sealed_and_reopened(world: World) -> None:
-    """Rows and deletes, sealed in turn, then two restarts with more in between; another collection is never sealed."""
+    """Seal rows and deletes in turn, then restart twice with writes in between; a second collection is never sealed."""
     client, other = Client(world), Client(world, "d")
     await client.create()
     await other.create()
@@ -64,7 +63,7 @@ async def sealed_and_reopened(world: World) -> None:
 
 
 async def compacted(world: World) -> None:
-    """Deletes before, between and after a compaction."""
+    """Delete rows before, during and after a compaction."""
     client = Client(world)
     await client.create()
     for turn in range(3):
@@ -81,7 +80,7 @@ async def compacted(world: World) -> None:
 
 
 async def read_while_sealed(world: World) -> None:
-    """Readers that never miss a row while it moves from the growing part into files."""
+    """Check that readers never miss a row while it moves from a growing to a sealed segment."""
     client = Client(world)
     await client.create()
     for turn in range(4):
@@ -94,7 +93,7 @@ async def read_while_sealed(world: World) -> None:
 
 
 async def deleted_in_files(world: World) -> None:
-    """A few deletes of sealed rows, sealed as well, too few for a compaction."""
+    """Flush a few deletes of sealed rows, too few to trigger a compaction."""
     client = Client(world)
     await client.create()
     await client.insert(rows(range(40)))
@@ -107,7 +106,7 @@ async def deleted_in_files(world: World) -> None:
 
 
 async def cut_off(world: World) -> None:
-    """Acknowledged, then the power goes."""
+    """Cut the power after an acknowledged write."""
     client = Client(world)
     await client.create()
     for turn in range(4):
@@ -117,7 +116,7 @@ async def cut_off(world: World) -> None:
 
 
 async def at_once(world: World) -> None:
-    """Insert and delete of one key meet in one batch."""
+    """Insert and delete one key in the same batch."""
     client = Client(world)
     await client.create()
     for turn in range(10):
@@ -126,7 +125,7 @@ async def at_once(world: World) -> None:
 
 
 async def patched_by_two(world: World) -> None:
-    """Two clients set different fields of one row at the same time."""
+    """Let two clients update different fields of one row concurrently."""
     client = Client(world)
     await client.create()
     await client.insert([row(1)])
@@ -139,7 +138,7 @@ async def patched_by_two(world: World) -> None:
 
 
 async def deletes_in_flight(world: World) -> None:
-    """A delete of a sealed row is seen by every later read, on every node, also at an older timestamp."""
+    """Check that every later read, on every node and also at an older timestamp, sees a delete of a sealed row."""
     client = Client(world)
     await client.create()
     before = (await client.insert(rows(range(20)))).timestamp
@@ -168,12 +167,12 @@ def nodes(
     query: type[QueryNode] = QueryNode,
     data: type[DataNode] = DataNode,
 ) -> type[Roles]:
-    """Roles whose nodes are of these kinds."""
+    """Return roles that use these node classes."""
     return type("Broken", (Roles,), {"streaming_kind": streaming, "query_kind": query, "data_kind": data})
 
 
 class HastyShard(Shard):
-    """Lets growing rows go when they are committed, before a view of the new manifest is served."""
+    """Drops growing rows at commit, before the new manifest is served."""
 
     def install(self, manifest: Manifest) -> None:
         super().install(manifest)
@@ -184,7 +183,7 @@ class HastyShard(Shard):
 
 
 class UnscopedShard(Shard):
-    """Deletes in all partitions whatever the scope."""
+    """Deletes from all partitions regardless of the scope."""
 
     def apply(self, record: WriteRecord, position: Position) -> None:
         super().apply(
@@ -202,14 +201,14 @@ class UnscopedShard(Shard):
 
 
 class CarelessShard(Shard):
-    """Knows of no conflict."""
+    """Never detects a write conflict."""
 
     def written_since(self, keys: Column, timestamp: int) -> bool:
         return False
 
 
 def shards(kind: type[Shard]) -> type[Roles]:
-    """Roles whose every new shard is of this kind."""
+    """Return roles that use this shard class."""
 
     class Broken(StreamingNode):
         def new_shard(self, change: Any, before: Position) -> Shard:
@@ -220,7 +219,7 @@ def shards(kind: type[Shard]) -> type[Roles]:
 
 
 class EagerTruncator(WalTruncator):
-    """Moves the start of replay over everything applied, covered or not."""
+    """Advances the replay start past all applied records, flushed or not."""
 
     async def truncate(self, owned: Any) -> None:
         record = await fetch_channel(self._storage.meta, owned.channel.pchannel)
@@ -252,14 +251,14 @@ class Repeating(StreamingNode):
 
 
 class OneStampPerMillisecond(Stamps):
-    """Records of one batch share a timestamp."""
+    """Gives all records of a batch the same timestamp."""
 
     def draw(self) -> int:
         return max(self._last, super().draw() >> 18 << 18)
 
 
 class Stamping(StreamingNode):
-    """Uses such stamps."""
+    """Uses `OneStampPerMillisecond`."""
 
     def _new_channel(self, pchannel: str) -> Any:
         owned = super()._new_channel(pchannel)
@@ -268,14 +267,14 @@ class Stamping(StreamingNode):
 
 
 class Forgetful(QueryNode):
-    """Loads a segment without the deletes it has not folded in."""
+    """Loads a segment without its pending deletes."""
 
     async def _fold_deletes(self, segment: SealedSegment, manifest: Manifest) -> None:
         segment.deletes_through = max(segment.deletes_through, manifest.flushed_through)
 
 
 class Deaf(QueryNode):
-    """Says that it has applied deletes, and has not."""
+    """Acknowledges deletes without applying them."""
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         nothing = msgspec.structs.replace(
@@ -288,7 +287,7 @@ class Deaf(QueryNode):
 
 
 class Blind(QueryNode):
-    """Answers without the deletes that the read names."""
+    """Ignores the deletes attached to a read."""
 
     async def apply_deletes(self, deletes: DeleteRange, segment_ids: tuple[int, ...]) -> None:
         return
@@ -298,7 +297,7 @@ class Blind(QueryNode):
 
 
 class Timeless(QueryNode):
-    """Reads at the end of time, whatever the read says."""
+    """Ignores the read timestamp and reads the latest state."""
 
     async def query(self, read: Any) -> Any:
         late = msgspec.structs.replace(read.read, at_timestamp=TIMESTAMP_MAX)
@@ -306,7 +305,7 @@ class Timeless(QueryNode):
 
 
 class Boastful(DataNode):
-    """Says of its output that later deletes are folded in, too."""
+    """Claims that its output also reflects later deletes."""
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         made = await super().compact(task)
@@ -315,14 +314,14 @@ class Boastful(DataNode):
 
 
 class Purging(DataNode):
-    """Drops deleted rows that are still to be readable in the past."""
+    """Purges deleted rows that must stay readable at older timestamps."""
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         return await super().compact(msgspec.structs.replace(task, purge_before=1 << 62))
 
 
 class Doubling(DataNode):
-    """Takes a row into its output that stays in another segment, too."""
+    """Copies a row into its output that also remains in another segment."""
 
     async def compact(self, task: CompactTask) -> tuple[SegmentEntry, ...]:
         every = tuple(entry.segment_id for entry in task.manifest.segments)
@@ -330,7 +329,7 @@ class Doubling(DataNode):
 
 
 class Greedy(Collector):
-    """Keeps manifests, and not what they name."""
+    """Keeps manifests but deletes the files they reference."""
 
     async def _live(self, manifest: Manifest, pointer: Any) -> set[str]:
         return await super()._live(manifest, pointer) - files_of(manifest)
@@ -356,7 +355,7 @@ class _Unsynced:
 
 
 class _UnsyncedFiles:
-    """A disk door that hands out such files."""
+    """A file system that returns `_Unsynced` files."""
 
     def __init__(self, files: Any) -> None:
         self._files = files
@@ -369,7 +368,7 @@ class _UnsyncedFiles:
 
 
 class Unsynced(Roles):
-    """The log acknowledges before its bytes are safe."""
+    """Roles whose WAL acknowledges writes before they are durable."""
 
     def __init__(self, context: ProcessContext) -> None:
         runtime, lying = context.runtime, cast("Any", _UnsyncedFiles(context.runtime.files))

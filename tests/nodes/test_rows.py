@@ -1,4 +1,4 @@
-"""Rows through the whole composition: written, found, changed and gone, before and after sealing."""
+"""Inserts, reads, updates and deletes through all roles, before and after sealing."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_delete_by_filter_and_in_a_partition(composed: Any) -> None:
     composed(scenario)
 
 
-def test_two_rows_of_one_key_are_counted_twice_and_answered_once(composed: Any) -> None:
+def test_duplicate_key_is_counted_twice_but_returned_once(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -239,7 +239,7 @@ def test_pages_of_a_query(composed: Any) -> None:
 
 
 @pytest.mark.parametrize("level", list(ConsistencyLevel)[:4])
-def test_every_level_sees_what_one_client_wrote(composed: Any, level: ConsistencyLevel) -> None:
+def test_every_consistency_level_reads_own_writes(composed: Any, level: ConsistencyLevel) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2, consistency_level=level)
@@ -253,14 +253,14 @@ def test_every_level_sees_what_one_client_wrote(composed: Any, level: Consistenc
     composed(scenario)
 
 
-def test_a_moment_to_come_is_waited_for_unless_it_is_far_ahead(composed: Any) -> None:
+def test_read_waits_for_future_timestamp_unless_far_ahead(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client, clock = Client(world), world.process.runtime.clock
         await client.create()
         await client.insert(rows(range(3)))
 
         async def read(ahead_s: float) -> float:
-            """At a moment so far ahead; the seconds that it took."""
+            """Read at a timestamp `ahead_s` in the future and return the elapsed seconds."""
             begun_s, moment = clock.monotonic_s(), compose(clock.now_ms() + int(1000 * ahead_s))
             call = client.ids(consistency=at(moment))
             if ahead_s > READ_WAIT_S:
@@ -280,7 +280,7 @@ def test_a_read_at_an_older_timestamp_sees_the_past(composed: Any) -> None:
         client = Client(world)
         await client.create(shard_count=2)
         first = (await client.insert(rows(range(6)))).timestamp
-        await client.flush()  # which takes time: within a millisecond, timestamps of two shards are not ordered
+        await client.flush()  # lets time pass: within a millisecond, timestamps of two shards are unordered
         second = (await client.delete_ids([1, 2])).timestamp
         await world.sleep(0.01)
         third = (await client.upsert([row(3, 33), row(7, 7)])).timestamp
@@ -307,7 +307,7 @@ def test_a_read_at_an_older_timestamp_sees_the_past(composed: Any) -> None:
     composed(scenario)
 
 
-def test_what_is_older_than_the_retention_is_purged_and_refused(composed: Any) -> None:
+def test_history_beyond_retention_is_purged_and_unreadable(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -328,7 +328,7 @@ def test_what_is_older_than_the_retention_is_purged_and_refused(composed: Any) -
     composed(scenario, retention_ms=1000)
 
 
-def test_a_flush_that_purges_refuses_reads_of_what_it_purged(composed: Any) -> None:
+def test_reads_of_history_purged_by_flush_are_rejected(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -343,7 +343,7 @@ def test_a_flush_that_purges_refuses_reads_of_what_it_purged(composed: Any) -> N
     composed(scenario, retention_ms=1000)
 
 
-def test_an_empty_collection_answers_with_nothing(composed: Any) -> None:
+def test_empty_collection_returns_empty_results(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world, fields=FIELDS)
         await client.create(shard_count=2)
@@ -362,7 +362,7 @@ def test_an_empty_collection_answers_with_nothing(composed: Any) -> None:
     composed(scenario)
 
 
-def test_reads_of_what_is_not_loaded_are_refused(composed: Any) -> None:
+def test_reads_of_unloaded_collection_are_rejected(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(load=False)

@@ -1,4 +1,4 @@
-"""Scalar indexes in the life of a collection: built, merged away and built again, dropped, killed under way."""
+"""Lifecycle of scalar indexes: build, rebuild after a merge, drop, and crash during a build."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ STORED = {"value": ".stl_sort", "name": ".trie"}
 
 
 async def index_files(world: World) -> list[str]:
-    """Names of the scalar index files in the store."""
+    """Return the names of the scalar index files in the store."""
     keys = await world.process.objects.list(paths.COLLECTIONS_PREFIX)
     return sorted(key for key in keys if key.endswith(tuple(STORED.values())))
 
 
 async def loaded_counts(world: World) -> list[int]:
-    """How many indexes each loaded segment has."""
+    """Return the number of indexes of each loaded segment."""
     (status,) = [await node.status() for node in world.process.query.values()]
     return [len(indexes) for indexes in status.indexes.values()]
 
 
 async def index_both(client: Client) -> None:
-    """One index on a number, one on a text."""
+    """Create one index on a numeric field and one on a string field."""
     await client.index("value", {"index_type": "STL_SORT"})
     await client.index("name", {"index_type": "Trie"})
 
 
 async def answers(client: Client) -> list[list[int]]:
-    """What filters on both find."""
+    """Return the results of filters on both fields."""
     return [await client.ids(filter) for filter in ("value == 2", "value != 2", "name like 'n11%'", "name is null")]
 
 
 def expected(count: int, later: int) -> list[list[int]]:
-    """The same of rows 0..count with value 1, and `later` more with value 2."""
+    """Return the expected `answers` for `count` rows with value 1 and `later` rows with value 2."""
     everything = range(count + later)
     return [
         list(range(count, count + later)),

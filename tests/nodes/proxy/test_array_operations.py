@@ -1,4 +1,4 @@
-"""Appending to and removing from arrays, against lists."""
+"""Array append and remove operations, checked against Python lists."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ ELEMENTS: dict[DataType, st.SearchStrategy[Any]] = {
 
 
 def column(rows: list[list[Any] | None], element: DataType) -> Column:
-    """An ARRAY column; None is null."""
+    """Build an ARRAY column; None is null."""
     valid = np.array([row is not None for row in rows], np.bool_)
     values = pa.array([row or [] for row in rows], arrow_type(DataType.ARRAY, element))
     return Column(values, None if valid.all() else valid)
 
 
 def reference(operation: FieldOperation, current: list[Any] | None, payload: list[Any] | None) -> list[Any] | None:
-    """One row."""
+    """Apply the operation to one row."""
     if current is None and payload is None:
         return None
     if operation is FieldOperation.APPEND:
@@ -44,7 +44,7 @@ def reference(operation: FieldOperation, current: list[Any] | None, payload: lis
 
 @pytest.mark.slow
 @given(st.data(), st.sampled_from(sorted(ELEMENTS)), st.sampled_from([FieldOperation.APPEND, FieldOperation.REMOVE]))
-def test_arrays_change_as_lists_do(data: st.DataObject, element: DataType, operation: FieldOperation) -> None:
+def test_array_operations_match_python_lists(data: st.DataObject, element: DataType, operation: FieldOperation) -> None:
     lists = st.none() | st.lists(st.none() | ELEMENTS[element], max_size=6)
     rows = data.draw(st.lists(lists, max_size=12))
     payload = data.draw(st.lists(lists, min_size=len(rows), max_size=len(rows)))

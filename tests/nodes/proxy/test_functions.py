@@ -1,5 +1,7 @@
-"""Functions of a schema: their fields are filled on every way in, texts are searched through them, and one that gets no
-answer refuses the write whole."""
+"""Schema functions fill their output fields on every write path and embed text queries.
+
+A failing function rejects the whole write.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ def schema_of(*fields: FieldSchema, functions: Sequence[FunctionSchema] = (MADE,
 
 
 class Lengths:
-    """Makes a vector (length, 0) of each text; counts the texts that it was asked about."""
+    """Embeds each text as (length, 0) and counts the texts it receives."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -99,7 +101,7 @@ async def stored(bench: Bench) -> dict[int, list[float]]:
 
 
 @pytest.mark.parametrize("shards", [1, 3])
-def test_outputs_are_filled_on_every_way_in(lengths: Lengths, shards: int) -> None:
+def test_outputs_are_filled_on_every_write_path(lengths: Lengths, shards: int) -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema_of(ID, TEXT, RANK, VECTOR), shard_count=shards)
@@ -123,7 +125,7 @@ def test_outputs_are_filled_on_every_way_in(lengths: Lengths, shards: int) -> No
 
 
 @pytest.mark.parametrize("partial_update", [False, True])
-def test_a_function_without_an_answer_refuses_the_write_whole(lengths: Lengths, partial_update: bool) -> None:
+def test_unavailable_function_rejects_whole_write(lengths: Lengths, partial_update: bool) -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema_of(ID, TEXT, VECTOR), shard_count=3)
@@ -200,13 +202,13 @@ REFUSED: dict[str, tuple[CollectionSchema, str]] = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_functions_that_cannot_be(lengths: Lengths, name: str) -> None:
+def test_invalid_functions_are_rejected(lengths: Lengths, name: str) -> None:
     made, text = REFUSED[name]
     request = CreateCollectionRequest(schema=msgspec.structs.replace(made, name="other"))
     expect(lambda bench: bench.proxy.create_collection(request), text, RequestError.code)
 
 
-def test_a_function_is_tried_out_before_a_collection_has_it(lengths: Lengths) -> None:
+def test_function_is_probed_before_collection_is_created(lengths: Lengths) -> None:
     lengths.asked = -1
     make: Callable[[Bench], Any] = lambda bench: bench.proxy.create_collection(  # noqa: E731
         CreateCollectionRequest(schema=msgspec.structs.replace(schema_of(ID, TEXT, VECTOR), name="other"))

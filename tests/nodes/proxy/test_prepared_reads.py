@@ -1,4 +1,4 @@
-"""What a proxy keeps of a search for the next one like it holds nothing of the request that it was made for."""
+"""A proxy's cached search plan holds no state from the request that created it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SEARCHES = st.builds(
 
 
 def told(read: ShardRead) -> tuple[ShardRead, list[list[float]]]:
-    """A read as what can be compared."""
+    """Return a comparable form of a read."""
     assert read.vector is not None
     vector = msgspec.structs.replace(read.vector, queries=None)
     return msgspec.structs.replace(read, vector=vector), read.vector.queries.tolist()
@@ -36,7 +36,7 @@ def told(read: ShardRead) -> tuple[ShardRead, list[list[float]]]:
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(SEARCHES, min_size=2, max_size=6))
-def test_a_search_asks_the_shards_for_the_same_whatever_was_searched_before(asked: list[SearchRequest]) -> None:
+def test_shard_reads_do_not_depend_on_earlier_searches(asked: list[SearchRequest]) -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR, NAME, RANK), properties={TTL_PROPERTY: "9"})

@@ -1,4 +1,4 @@
-"""Reduction against one sort of everything."""
+"""Merging of shard results, checked against a single sort of all rows."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def keys_column(keys: list[int], text: bool) -> Column:
 
 
 def shard_hits(answers: list[dict[int, float]], larger: bool, text: bool) -> Hits:
-    """What a shard answers: each query's hits best first, keys once."""
+    """Build a shard result: each query's hits, best first, with unique keys."""
     flat: list[tuple[int, float]] = []
     for answer in answers:
         flat += sorted(answer.items(), key=lambda hit: (-hit[1] if larger else hit[1], hit[0]))
@@ -45,12 +45,12 @@ def asked(queries: int, k: int, larger: bool) -> VectorQuery:
 
 @pytest.mark.slow
 @given(st.data(), st.integers(1, 3), st.integers(1, 4), st.booleans(), st.booleans())
-def test_hits(data: Any, shards: int, queries: int, larger: bool, text: bool) -> None:
+def test_merged_hits_match_global_sort(data: Any, shards: int, queries: int, larger: bool, text: bool) -> None:
     answer = st.dictionaries(KEYS, SCORES, max_size=8)
     answers = [[data.draw(answer) for _ in range(queries)] for _ in range(shards)]
     limit, offset = data.draw(st.integers(1, 6)), data.draw(st.integers(0, 4))
     parts = [shard_hits(one, larger, text) for one in answers]
-    if shards == 1:  # A shard never answers more than it was asked for.
+    if shards == 1:  # A shard never returns more than the limit.
         limit = max(limit, 8)
     reduced = page_of(reduce_hits(parts, asked(queries, limit + offset, larger)), limit, offset)
 
@@ -72,14 +72,14 @@ def test_hits(data: Any, shards: int, queries: int, larger: bool, text: bool) ->
     assert reduced.searched_row_count == sum(part.searched_row_count for part in parts)
 
 
-def test_one_answer_passes_untouched() -> None:
+def test_single_shard_result_is_passed_through() -> None:
     hits = shard_hits([{1: 0.5, 2: 1.0}], False, False)
     assert reduce_hits([hits], asked(1, 10, False)) is hits
     assert page_of(hits, 10, 0) is hits
 
 
 @given(st.data(), st.integers(1, 3), st.booleans())
-def test_found(data: Any, shards: int, text: bool) -> None:
+def test_merged_query_rows_match_global_sort(data: Any, shards: int, text: bool) -> None:
     rows = [data.draw(st.dictionaries(KEYS, st.integers(1, 99), max_size=8)) for _ in range(shards)]
     limit, offset = data.draw(st.integers(-1, 6)), data.draw(st.integers(0, 4))
     limit = -1 if limit == 0 else limit

@@ -1,4 +1,4 @@
-"""Everything that can be wrong with reads and administrative calls: the text, the code, and that nothing happened."""
+"""Invalid reads and administrative calls: the error text, the code, and the absence of side effects."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ def test_bad_searches(name: str) -> None:
     expect(lambda bench: bench.proxy.search(request), text, code)
 
 
-def test_options_of_a_whole_hybrid_search() -> None:
+def test_hybrid_search_rejects_order_by() -> None:
     ranks = {"limit": "3", "order_by_fields": "id"}
     request = HybridSearchRequest(collection="c", requests=(search([[0, 0]]),), rank_params=ranks)
     expect(lambda bench: bench.proxy.hybrid_search(request), "order_by is not supported for hybrid search", 1100)
@@ -454,7 +454,7 @@ NEEDED: dict[str, dict[str, Any]] = {
 
 
 def calls_about_a_collection() -> dict[str, type[CollectionRequest]]:
-    """Every call of the front end whose request names one, from its declaration."""
+    """Return every declared frontend call whose request names a collection."""
     kinds = {name: get_type_hints(call).get("request") for name, call in vars(Frontend).items() if callable(call)}
     for part in (Definitions, SchemaChanges):
         kinds |= {name: get_type_hints(call).get("request") for name, call in vars(part).items() if callable(call)}
@@ -464,7 +464,7 @@ def calls_about_a_collection() -> dict[str, type[CollectionRequest]]:
 
 
 @pytest.mark.parametrize("name", calls_about_a_collection())
-def test_a_name_that_no_collection_can_have_is_refused(name: str) -> None:
+def test_invalid_collection_name_is_rejected(name: str) -> None:
     request = calls_about_a_collection()[name](collection="9c", **NEEDED.get(name, {}))
     text = "Invalid collection name: 9c. the first character of a collection name must be an underscore or letter"
     code = 1100
@@ -473,7 +473,7 @@ def test_a_name_that_no_collection_can_have_is_refused(name: str) -> None:
     expect(lambda bench: getattr(bench.proxy, name)(request), text, code)
 
 
-def test_a_flush_of_such_names() -> None:
+def test_flush_rejects_invalid_collection_name() -> None:
     request = FlushRequest(collections=("c", "a b"))
     text = "Invalid collection name: a b. collection name can only contain numbers, letters and underscores"
     expect(lambda bench: bench.proxy.flush(request), text, 1100)

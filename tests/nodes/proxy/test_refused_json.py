@@ -1,4 +1,4 @@
-"""What is told of JSON that cannot be read: which row, and why."""
+"""Errors for invalid JSON name the row and the reason."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Everything that can be wrong with rows and schemas: the text, the code, and that nothing happened."""
+"""Invalid rows and schemas: the error text, the code, and the absence of side effects."""
 
 from __future__ import annotations
 
@@ -209,7 +209,7 @@ def test_delete_in_a_missing_partition() -> None:
     expect(lambda bench: bench.proxy.delete(request), "partition not found[partition=x]", 200)
 
 
-# --- columns that the proxy alone looks at ------------------------------------------------------------------------
+# --- columns that only the proxy validates ---
 def column(kind: DataType, values: Any, **more: Any) -> tuple[FieldSchema, Column]:
     field = FieldSchema(0, "f", kind, **more)
     return field, Column(values if isinstance(values, np.ndarray) else pa.array(values, arrow_type(kind)))
@@ -500,7 +500,7 @@ def test_fields_are_numbered_from_100_and_the_dynamic_field_comes_last() -> None
     asyncio.run(main())
 
 
-def test_text_keys_are_checked_as_text() -> None:
+def test_varchar_keys_are_length_checked() -> None:
     made = schema(TEXT_ID, VECTOR)
     request = insert(ids(["k" * 65]), vectors([[1, 2]]))
     expect(lambda bench: bench.proxy.insert(request), "length of varchar field id exceeds max length", 1100, made=made)

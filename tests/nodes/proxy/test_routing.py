@@ -1,4 +1,4 @@
-"""Routing against the hashes' own definitions, one key at a time."""
+"""Shard and partition routing, checked per key against reference hash implementations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TEXTS = st.lists(st.text(max_size=150), min_size=1, max_size=20)
 
 
 def murmur3(data: bytes) -> int:
-    """MurmurHash3, 32 bit, seed 0, of eight bytes, by its definition."""
+    """Compute the 32-bit MurmurHash3 of eight bytes with seed 0."""
     state, mask = 0, 0xFFFFFFFF
     for start in (0, 4):
         block = int.from_bytes(data[start : start + 4], "little") * 0xCC9E2D51 & mask
@@ -75,7 +75,7 @@ def test_rows_are_split_in_order(shards: list[int]) -> None:
 
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=30), st.booleans())
-def test_drawn_keys_hash_to_the_wanted_shards(shards: list[int], text: bool) -> None:
+def test_generated_keys_hash_to_requested_shards(shards: list[int], text: bool) -> None:
     async def main() -> None:
         ids = IdSource(Bench().coordinator)
         field = TEXT_ID if text else AUTO_ID
@@ -88,7 +88,7 @@ def test_drawn_keys_hash_to_the_wanted_shards(shards: list[int], text: bool) -> 
 
 @pytest.mark.slow
 @given(st.lists(st.integers(1, 15_000), min_size=1, max_size=6))
-def test_ids_are_never_given_twice(counts: list[int]) -> None:
+def test_generated_ids_are_unique(counts: list[int]) -> None:
     async def main() -> None:
         ids = IdSource(Bench().coordinator)
         drawn = await asyncio.gather(*[ids.draw(count) for count in counts])

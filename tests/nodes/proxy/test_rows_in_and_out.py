@@ -140,7 +140,7 @@ def test_partial_upsert_keeps_what_was_not_sent(shards: int) -> None:
     run(main())
 
 
-def test_a_partial_upsert_looks_again_when_another_write_came_between() -> None:
+def test_partial_upsert_retries_after_concurrent_write() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR, NAME, RANK))
@@ -213,7 +213,7 @@ def test_partitions_limit_reads_and_deletes() -> None:
     run(main())
 
 
-def test_what_is_not_there_or_not_loaded_is_said() -> None:
+def test_missing_or_unloaded_collection_is_reported() -> None:
     async def main() -> None:
         bench = Bench()
         with pytest.raises(CollectionNotFoundError, match=r"collection not found\[database=default\]\[collection=c\]"):
@@ -270,8 +270,8 @@ def test_time_to_live_hides_old_rows() -> None:
     run(main())
 
 
-def test_a_document_without_content_is_a_null() -> None:
-    """As Node's client sends one, which says that the row is there."""
+def test_empty_json_value_is_null() -> None:
+    """The Node.js client sends an empty value and marks the row as valid."""
 
     async def main() -> None:
         bench = Bench()
@@ -283,7 +283,7 @@ def test_a_document_without_content_is_a_null() -> None:
     run(main())
 
 
-def test_dynamic_keys_are_shown_as_they_were_asked_for_and_no_others() -> None:
+def test_only_requested_dynamic_keys_are_returned() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR, dynamic=True))

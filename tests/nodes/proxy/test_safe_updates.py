@@ -49,7 +49,7 @@ def versions(values: list[int | None]) -> Any:
 
 
 def newer(keys: list[Any], values: list[int], condition: WriteCondition = GREATER, **more: Any) -> InsertRequest:
-    """Rows with a version and a vector that tells it."""
+    """Build a conditional upsert whose vectors encode each row's version."""
     return insert(ids(keys), versions(values), vectors([[value, 0] for value in values]), condition=condition, **more)
 
 
@@ -72,7 +72,7 @@ def holds(condition: WriteCondition, there: int | None, value: int) -> bool:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_rows_are_written_where_their_version_is_newer(seed: int) -> None:
-    """Against a dictionary, on several shards, while others write between the look and the record."""
+    """Checked against a dict, on several shards, with other writes between the read and the WAL append."""
 
     async def main() -> None:
         chance, bench = random.Random(seed), Bench()
@@ -96,14 +96,14 @@ def test_rows_are_written_where_their_version_is_newer(seed: int) -> None:
             pairs = enumerate(zip(keys, values, strict=True))
             expected = [row for row, (key, value) in pairs if holds(condition, model.get(key), value)]
             assert told(reply) == (expected, [keys[row] for row in expected])
-            assert reply.timestamp or not model  # a Session read sees what was decided by
+            assert reply.timestamp or not model  # a Session read sees the rows that decided the outcome
             model |= {keys[row]: values[row] for row in expected}
             assert await stored(bench) == dict(sorted(model.items()))
 
     asyncio.run(main())
 
 
-def test_of_two_who_read_the_same_row_one_is_told() -> None:
+def test_only_one_of_two_concurrent_conditional_writes_succeeds() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR, VERSION))
@@ -120,7 +120,7 @@ def test_of_two_who_read_the_same_row_one_is_told() -> None:
     asyncio.run(main())
 
 
-def test_rows_that_are_not_written_are_in_no_record() -> None:
+def test_rejected_rows_are_not_logged() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR, VERSION))
@@ -136,8 +136,8 @@ def test_rows_that_are_not_written_are_in_no_record() -> None:
     asyncio.run(main())
 
 
-def test_an_automatic_key_stays_under_a_condition() -> None:
-    """Or whoever has read the row as well would insert another one."""
+def test_conditional_upsert_keeps_auto_id() -> None:
+    """Otherwise another client that had read the row would insert a duplicate."""
 
     async def main() -> None:
         bench = Bench()
@@ -153,7 +153,7 @@ def test_an_automatic_key_stays_under_a_condition() -> None:
     asyncio.run(main())
 
 
-def test_what_fails_after_another_shard_has_written_is_no_clean_refusal() -> None:
+def test_failure_after_partial_write_is_unknown_outcome() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR, VERSION), shard_count=2)
@@ -168,7 +168,7 @@ def test_what_fails_after_another_shard_has_written_is_no_clean_refusal() -> Non
     asyncio.run(main())
 
 
-# --- at a path ------------------------------------------------------------------------------------------------------
+# --- updates at a path ---
 PART = {"max_capacity": "4"}
 SIZES = FieldSchema(0, "s[size]", DataType.ARRAY, element_type=DataType.INT64, type_params=PART)
 SPOTS = FieldSchema(
@@ -215,7 +215,7 @@ async def wide(bench: Bench) -> None:
     )
 
 
-def test_values_are_replaced_where_they_stand() -> None:
+def test_values_are_replaced_at_their_path() -> None:
     async def main() -> None:
         bench = Bench()
         await wide(bench)
@@ -284,7 +284,7 @@ REFUSED: dict[str, tuple[InsertRequest, str]] = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_refused_whole(what: str) -> None:
+def test_invalid_path_update_rejects_whole_request(what: str) -> None:
     request, text = REFUSED[what]
 
     async def main() -> None:

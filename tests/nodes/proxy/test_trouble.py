@@ -1,4 +1,4 @@
-"""Shards that move, refuse or vanish; caches that are outdated; what the client is told then."""
+"""Proxy retries and client errors when shards move or fail and caches are stale."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def vchannels(bench: Bench) -> list[str]:
 
 
 @pytest.mark.parametrize("error", [ChannelNotAvailableError("v"), UnavailableError("starting")])
-def test_a_write_is_sent_again_when_it_was_not_stamped(error: ElanusError) -> None:
+def test_write_is_retried_if_it_got_no_timestamp(error: ElanusError) -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR), shard_count=2)
@@ -110,7 +110,7 @@ def test_a_refusal_of_all_shards_is_passed_on() -> None:
     asyncio.run(main())
 
 
-def test_patience_ends() -> None:
+def test_retries_stop_at_deadline() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
@@ -156,7 +156,7 @@ def test_a_shard_that_moved_is_found_at_its_new_node() -> None:
     asyncio.run(main())
 
 
-def test_the_coordinator_is_asked_once() -> None:
+def test_collection_description_is_cached() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
@@ -170,7 +170,7 @@ def test_the_coordinator_is_asked_once() -> None:
     asyncio.run(main())
 
 
-def test_a_schema_that_a_shard_finds_old_is_fetched_again() -> None:
+def test_stale_schema_is_refetched() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
@@ -185,7 +185,7 @@ def test_a_schema_that_a_shard_finds_old_is_fetched_again() -> None:
     asyncio.run(main())
 
 
-def test_what_another_proxy_made_is_seen_without_a_push() -> None:
+def test_changes_by_another_proxy_are_seen_without_invalidation() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
@@ -198,7 +198,7 @@ def test_what_another_proxy_made_is_seen_without_a_push() -> None:
     asyncio.run(main())
 
 
-def test_an_alias_is_as_good_as_the_name() -> None:
+def test_alias_works_like_collection_name() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
@@ -213,7 +213,7 @@ def test_an_alias_is_as_good_as_the_name() -> None:
 
 
 class SlowCoordinator(FakeCoordinator):
-    """Answers `describe` only when told to."""
+    """A coordinator whose `describe` blocks until released."""
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench.coordinator.oracle, bench.node)
@@ -226,7 +226,7 @@ class SlowCoordinator(FakeCoordinator):
         return view
 
 
-def test_a_description_older_than_an_invalidation_is_not_kept() -> None:
+def test_description_older_than_invalidation_is_not_cached() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR))
@@ -257,7 +257,7 @@ def test_flush_and_its_state(shards: int) -> None:
         state = FlushStateRequest(collection="c", timestamp=flushed.timestamp)
         assert await bench.proxy.flush_state(state)
         await bench.proxy.insert(insert(*TEN))
-        # A shard that answered the flush with an older timestamp lags until it is asked once more.
+        # A shard that answered the flush with an older timestamp lags until it is polled again.
         assert await bench.proxy.flush_state(state) or shards > 1
         assert await bench.proxy.flush_state(state)
         for shard in bench.node.shards.values():
@@ -268,7 +268,7 @@ def test_flush_and_its_state(shards: int) -> None:
     asyncio.run(main())
 
 
-def test_consistency_as_sent() -> None:
+def test_consistency_level_is_passed_to_shards() -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR), consistency_level=ConsistencyLevel.SESSION)
@@ -308,7 +308,7 @@ def test_keys_in_a_filter_choose_the_shards() -> None:
     asyncio.run(main())
 
 
-def test_a_delete_by_filter_is_cut_into_records(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delete_by_filter_is_split_into_records(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         bench = Bench()
         await collection(bench, schema(ID, VECTOR), shard_count=2)
@@ -340,7 +340,7 @@ def test_a_partial_upsert_reads_again_when_its_shard_moves(error: ElanusError) -
     asyncio.run(main())
 
 
-def test_a_partial_upsert_keeps_a_field_that_came_while_its_shard_moved() -> None:
+def test_partial_upsert_keeps_field_added_during_shard_move() -> None:
     rank = FieldSchema(200, "rank", DataType.INT64, nullable=True)
 
     async def main() -> None:

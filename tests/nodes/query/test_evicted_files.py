@@ -1,5 +1,6 @@
-"""Collections larger than the disk of their query node, through the whole composition: every call finds what it finds
-where all is near, and the disk keeps to its limit."""
+"""Collections larger than the query node's disk: results are unaffected by eviction, and the cache respects
+its limit.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +30,7 @@ SEGMENTS, ROWS = 12, 20
 
 
 class WatchedRoles(CachingRoles):
-    """Notes the most that a cache's folder ever held."""
+    """Roles that record the peak size of the cache directory."""
 
     made: list[WatchedRoles] = []
 
@@ -57,7 +58,7 @@ async def filled(world: World, index_type: str = "FLAT") -> Client:
     return client
 
 
-def test_every_call_finds_what_is_away() -> None:
+def test_reads_fetch_evicted_segment_files() -> None:
     WatchedRoles.made.clear()
 
     async def scenario(world: World) -> None:
@@ -86,7 +87,7 @@ def test_every_call_finds_what_is_away() -> None:
     assert 0 < roles.most_bytes <= CACHE_BYTES_MAX
 
 
-def test_what_is_left_of_released_collections_takes_no_room() -> None:
+def test_release_frees_all_cached_files() -> None:
     async def scenario(world: World) -> None:
         client = await filled(world)
         await client.compact()
@@ -116,7 +117,7 @@ def test_a_segment_released_while_it_is_read_is_forgotten() -> None:
 
 @pytest.mark.parametrize("replaces", [False, True])
 def test_segments_of_a_load_that_failed_half_way_are_released(monkeypatch: pytest.MonkeyPatch, replaces: bool) -> None:
-    """Also where others have replaced them by the time that a load succeeds."""
+    """This holds even if the segments were replaced before a load succeeds."""
     load_segment = node_module.load_segment
 
     async def scenario(world: World) -> None:
@@ -150,13 +151,13 @@ def test_segments_of_a_load_that_failed_half_way_are_released(monkeypatch: pytes
 
 
 async def segments_of(world: World) -> set[int]:
-    """Those of the newest manifests."""
+    """Return the segment ids of the newest manifests."""
     placement = world.process.leader.placement
     states = [await placement.shard(vchannel) for vchannel in list(placement.shards)]
     return {entry.segment_id for state in states if state is not None for entry in state.manifest.segments}
 
 
-def test_a_chain_of_the_node_runs_over_all_of_its_segments() -> None:
+def test_function_chain_covers_all_segments_of_node() -> None:
     async def scenario(world: World) -> None:
         await filled(world)
         node = world.process.query[1]
@@ -170,8 +171,8 @@ def test_a_chain_of_the_node_runs_over_all_of_its_segments() -> None:
     run(scenario, Options(compacts=False), parts=CachingRoles)
 
 
-def test_files_that_nobody_waits_for_end_no_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A task that dies takes its process with it."""
+def test_failed_background_fetch_does_not_stop_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An unhandled task failure would stop the process."""
 
     async def full(*_: object, **__: object) -> None:
         raise OverloadedError("serving: too many calls wait")
@@ -188,7 +189,7 @@ def test_files_that_nobody_waits_for_end_no_server(monkeypatch: pytest.MonkeyPat
 
 
 async def near_after_load(world: World, client: Client, **properties: str) -> set[str]:
-    """What is near when a collection with such properties has been loaded."""
+    """Load a collection with these properties and return its resident files."""
     await client.release()
     named = {name.replace("_", "."): value for name, value in properties.items()}
     await client.proxy.alter_collection(AlterPropertiesRequest(collection=client.name, properties=named))
@@ -197,7 +198,7 @@ async def near_after_load(world: World, client: Client, **properties: str) -> se
 
 
 def near_files(world: World) -> set[str]:
-    """Their endings."""
+    """Return the suffixes of the resident files."""
     return {file.ref.key.rpartition(".")[2] for file in world.process.query[1]._file_cache._near}
 
 
@@ -218,13 +219,13 @@ def test_warm_up_is_chosen_as_in_milvus() -> None:
 
 
 class RoomyRoles(CachingRoles):
-    """Room for one of the indexes below, and for the vectors of another segment."""
+    """Roles whose cache fits one of the indexes below plus another segment's vectors."""
 
     cache_bytes_max = 1_600_000
 
 
 def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nor does one that is loaded again then, before the first load has ended."""
+    """Also covers a segment that is reloaded before the first load has finished."""
     loads: list[SegmentLoad] = []
     load_segments = QueryNode.load
 
@@ -258,7 +259,7 @@ def test_a_segment_released_while_it_is_loaded_leaves_nothing_behind(monkeypatch
 
 
 @pytest.mark.slow
-def test_an_index_without_room_is_done_without() -> None:
+def test_search_works_without_index_that_does_not_fit_cache() -> None:
     wide = FieldSchema(0, "vector", DataType.FLOAT_VECTOR, type_params={"dim": "128"})
     chance = np.random.default_rng(3)
     vectors = (chance.normal(size=(4 * 1100, 12)) @ chance.normal(size=(12, 128))).astype(np.float32)

@@ -1,4 +1,4 @@
-"""Loads and the memory there is, through the whole composition."""
+"""Memory limits on collection loading."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from elanus.testing.harness.standalone import World
 from tests.nodes.node_calls import Client, refused, rows
 
 ROOM_BYTES = 30_000
-"""Of a query node: for one of the collections below and a half."""
+"""A query node's capacity: one and a half of the collections below."""
 
 
-def test_a_load_that_memory_cannot_hold_is_refused_and_what_is_loaded_is_served_on(composed: Any) -> None:
+def test_load_over_memory_limit_is_rejected_and_loaded_collections_still_serve(composed: Any) -> None:
     async def scenario(world: World) -> None:
         clients = [Client(world, name) for name in ("first", "second")]
         for client in clients:

@@ -1,5 +1,7 @@
-"""BM25 against a plain reference in float64 over the whole collection, at every moment of random histories: the same
-rows and scores on one shard as on four, in growing rows, in files, with and without an index."""
+"""BM25 checked against a float64 reference after every step of random histories.
+
+Rows and scores must be the same on one shard or four, in growing or sealed segments, with or without an index.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +35,11 @@ BM25 = FunctionSchema(0, "bm25", 1, input_field_names=("text",), output_field_na
 NO_QUERIES: dict[str, Any] = {"queries": np.empty((0, 0), np.float32), "query_type": DataType.FLOAT_VECTOR}
 WORDS = [*"abcdefghijklmnopqrstuvwxyz"]
 MANY = 1100
-"""Rows of one segment from which it gets an index."""
+"""The row count from which a segment gets an index."""
 
 
 class TextClient(Client):
-    """A client of a collection of texts."""
+    """A client of a full-text collection."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world, fields=(ID, TEXT, VALUE))
@@ -63,7 +65,7 @@ class TextClient(Client):
 
 
 def reference(texts: Mapping[int, str], query: str, k1: float = 1.2, b: float = 0.75) -> dict[int, float]:
-    """The score of each text that holds a word of the query, straight from the definition."""
+    """Return the BM25 score of each text that contains a query term, computed from the definition."""
     counts = {key: Counter(text.split()) for key, text in texts.items()}
     mean = sum(len(text.split()) for text in texts.values()) / max(1, len(texts))
     holders = Counter(word for count in counts.values() for word in count)
@@ -78,7 +80,7 @@ def reference(texts: Mapping[int, str], query: str, k1: float = 1.2, b: float = 
 
 
 def check_reply(reply: SearchReply, texts: Mapping[int, str], queries: Sequence[str], limit: int, **how: float) -> None:
-    """The best texts for each query, best first, each with its score."""
+    """Assert that the reply holds each query's best texts, in order, with the right scores."""
     keys, start = python_values(reply.keys), 0
     for query, count in zip(queries, reply.counts.tolist(), strict=True):
         known, found = reference(texts, query, **how), keys[start : start + count]
@@ -90,7 +92,7 @@ def check_reply(reply: SearchReply, texts: Mapping[int, str], queries: Sequence[
 
 
 def text_of(chance: np.random.Generator) -> str:
-    """Up to twelve words, the first ones of the alphabet more often."""
+    """Return up to twelve random words, skewed towards the start of the alphabet."""
     places = np.minimum(chance.exponential(5, chance.integers(0, 13)), 25)
     return " ".join(WORDS[int(place)] for place in places)
 
@@ -107,7 +109,7 @@ STEPS = st.lists(
 
 
 async def step(world: World, client: TextClient, texts: dict[int, str], what: str, keys: list[int], seed: int) -> None:
-    """One step of a history, on the world and on the plain texts."""
+    """Apply one step of a history to both the server and the reference."""
     chance = np.random.default_rng(seed)
     match what:
         case "fill":
@@ -143,7 +145,7 @@ async def step(world: World, client: TextClient, texts: dict[int, str], what: st
 @pytest.mark.parametrize("shards", [1, 4])
 @settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps=STEPS, seed=st.integers(0, 1 << 20))
-def test_scores_are_those_of_the_whole_collection_at_any_moment(
+def test_scores_always_use_collection_wide_statistics(
     shards: int, steps: list[tuple[str, list[int]]], seed: int
 ) -> None:
     async def scenario(world: World) -> None:
@@ -157,7 +159,7 @@ def test_scores_are_those_of_the_whole_collection_at_any_moment(
 
     with pytest.MonkeyPatch.context() as patch:
         if seed % 2:
-            patch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)  # growing rows get an index at once
+            patch.setattr(sparse_interim, "SCAN_US_MIN", 0.0)  # index growing rows immediately
         run(scenario, Options(codec=seed % 3 == 0, query_nodes=1 + seed % 4))
 
 
@@ -172,9 +174,10 @@ TALES = {
 
 
 @pytest.mark.parametrize("shards", [1, 3])
-def test_every_way_to_ask(shards: int) -> None:
-    """Filters and partitions choose among scores of the whole collection; keys ask by their rows' texts; pages, ranges
-    and fusion see the same scores."""
+def test_all_search_variants_use_the_same_scores(shards: int) -> None:
+    """Filters and partitions do not change scores; search by id uses the rows' texts; iterators, range search and
+    fusion see the same scores.
+    """
 
     async def scenario(world: World) -> None:
         client = TextClient(world)
@@ -225,8 +228,8 @@ def test_every_way_to_ask(shards: int) -> None:
     run(scenario, Options(codec=shards == 3))
 
 
-def test_another_field_names_the_language() -> None:
-    """Texts are analysed by the language that their row says, queries by the one that the search says."""
+def test_analyzer_is_selected_by_language_field() -> None:
+    """Each text uses its row's language; a query uses the language given in the search."""
     several = {
         "by_field": "language",
         "analyzers": {"default": {}, "en": {"type": "english"}},

@@ -19,19 +19,19 @@ from tests.nodes.node_calls import STRONG, Client, python_values, row
 
 
 def hits_of(reply: SearchReply) -> list[tuple[Any, Any]]:
-    """Group and key of each hit."""
+    """Return the group and key of each hit."""
     (groups,) = reply.groups
     return list(zip(python_values(groups.column), python_values(reply.keys), strict=True))
 
 
 @pytest.mark.parametrize("shards", [1, 3])
-def test_strict_groups_are_full_wherever_their_members_lie(composed: Callable[..., World], shards: int) -> None:
-    """Each segment's nearest rows are of other groups; the best groups' further members are in none's best."""
+def test_strict_groups_are_filled_across_segments(composed: Callable[..., World], shards: int) -> None:
+    """The remaining members of the best groups are not among any segment's nearest rows."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=shards)
-        # In each segment rows of its own groups stand near; those of groups 0 and 1 stand far in all but the first.
+        # Each segment's own groups are near; groups 0 and 1 are far in all but the first segment.
         for segment in range(3):
             own = [row(100 * segment + at, value=0 if segment == 0 else 10 * segment + at) for at in range(9)]
             far = [row(500 + 10 * segment + at, value=at % 2) for at in range(2)]
@@ -51,7 +51,7 @@ def test_strict_groups_are_full_wherever_their_members_lie(composed: Callable[..
 
 @pytest.mark.parametrize("shards", [1, 3])
 def test_members_of_strict_groups_are_the_nearest_of_all(composed: Callable[..., World], shards: int) -> None:
-    """Also those in segments that know enough groups with nearer rows."""
+    """This includes members in segments that have enough other groups with nearer rows."""
     chance = np.random.default_rng(7)
     places = chance.permutation(240).reshape(3, 80)
     value_of = dict(enumerate(chance.integers(0, 12, 240).tolist()))
@@ -78,8 +78,8 @@ def test_members_of_strict_groups_are_the_nearest_of_all(composed: Callable[...,
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("shards", "size"), [(1, 2), (2, 1)])
-def test_pages_of_groups_among_equally_near_rows(composed: Callable[..., World], shards: int, size: int) -> None:
-    """They are cuts of one ranking, though rows lie in no order of keys."""
+def test_group_pages_are_consistent_under_ties(composed: Callable[..., World], shards: int, size: int) -> None:
+    """Pages are slices of one ranking, although rows are not stored in key order."""
     places = {key: (key % 3, key) for key in range(300)}
     groups: dict[int, list[int]] = {}
     for key in sorted(places, key=places.__getitem__):
@@ -112,11 +112,11 @@ def test_null_is_a_group(composed: Callable[..., World]) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_hybrid_search_sees_one_moment(
+def test_hybrid_search_uses_one_read_timestamp(
     composed: Callable[..., World], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Upserts of all rows run beside it; the halves that the two searches find are of the same version."""
-    monkeypatch.setattr(execute, "INLINE_US_MAX", 0.0)  # Each search leaves the loop, so others come in between.
+    """All rows are upserted concurrently; both sub-searches must see the same version."""
+    monkeypatch.setattr(execute, "INLINE_US_MAX", 0.0)  # Offload each search so that writes can interleave.
 
     def single(at: float) -> SearchRequest:
         queries = np.array([[at, 0.0]], np.float32)
@@ -150,7 +150,7 @@ def test_hybrid_search_sees_one_moment(
     composed(scenario, seed=seed)
 
 
-def test_hybrid_search_over_shards_with_a_ranker_of_a_field(composed: Callable[..., World]) -> None:
+def test_hybrid_search_over_shards_with_field_based_ranker(composed: Callable[..., World]) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=3)

@@ -1,5 +1,6 @@
-"""Pages against a plain list: whatever was written, deleted and sealed, and however the pages are cut, they hold every
-row once and in order, those of one iterator as of one moment."""
+"""Iterator batches checked against a list: each row appears once, in order and as of one read timestamp, for any
+history and batch size.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +28,14 @@ WRITES = st.lists(
     max_size=8,
 )
 MIDST = 29.5
-"""The query's place: two keys each are equally far from it, of which the smaller one goes first."""
+"""The query's position. Keys are pairwise equidistant from it, and the smaller key comes first."""
 
 
 async def write(client: Client, kept: set[int], step: tuple[str, list[int]]) -> None:
     kind, keys = step
     match kind:
         case "insert":
-            # A key that is there already is stored twice and read once.
+            # An existing key is stored twice but read once.
             await client.insert([row(key) for key in keys])
             kept.update(keys)
         case "upsert":
@@ -60,7 +61,7 @@ async def keys_of(client: Client, limit: int, **params: Any) -> list[int]:
 
 
 async def iterated(client: Client, batch: int, kept: set[int], meanwhile: tuple[str, list[int]]) -> list[list[int]]:
-    """The pages of a search iterator; after the first one something else is written."""
+    """Return the batches of a search iterator, applying another write after the first batch."""
     pages: list[list[int]] = []
     params: dict[str, Any] = {"iterator": True, "search_iter_v2": True, "search_iter_batch_size": batch}
     consistency: dict[str, Any] = {}
@@ -77,7 +78,7 @@ async def iterated(client: Client, batch: int, kept: set[int], meanwhile: tuple[
 
 
 async def queried(client: Client, batch: int) -> list[list[int]]:
-    """The pages of a query iterator, each above the last one's keys."""
+    """Return the batches of a query iterator, each starting above the previous batch's keys."""
     pages: list[list[int]] = [[-1]]
     while pages[-1]:
         pages.append(await client.ids(f"id > {pages[-1][-1]}", limit=batch, iterator=True))

@@ -1,5 +1,6 @@
-"""Search iterators over rows of equal distance, against a sorted list: whatever was written, deleted and sealed, and
-whether or not the proxy that gets a page knows of the one before."""
+"""Search iterators over tied distances, checked against a sorted list, with and without the proxy's cached iterator
+state.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +24,11 @@ from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, at, python_values, refused, row, rows, run
 
 DISTANCES = st.lists(st.integers(0, 4), min_size=1, max_size=60)
-"""The place of each row, by its key: many stand at the same."""
+"""The position of each row, by key; many are equal."""
 
 
 async def iterated(client: Client, batch: int, **more: Any) -> list[list[int]]:
-    """Keys of all pages; each of them of a size, and with the fields of its rows."""
+    """Return the keys of all batches, checking each batch's size and output fields."""
     pages: list[list[int]] = []
     params: dict[str, Any] = {"iterator": True, "search_iter_v2": True, "search_iter_batch_size": batch}
     moment: dict[str, Any] = {}
@@ -43,8 +44,8 @@ async def iterated(client: Client, batch: int, **more: Any) -> list[list[int]]:
         params |= {"search_iter_id": reply.iterator_token, "search_iter_last_bound": reply.iterator_last_bound}
 
 
-def test_an_iterator_ends_when_its_collection_is_emptied() -> None:
-    """Whoever reads on is told, and the server lives."""
+def test_iterator_fails_after_truncate() -> None:
+    """The client gets an error and the server keeps running."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -71,7 +72,7 @@ def test_an_iterator_ends_when_its_collection_is_emptied() -> None:
     shards=st.integers(1, 3),
     knows=st.booleans(),
 )
-def test_equal_rows_come_once_each(
+def test_tied_rows_are_returned_once_each(
     places: list[int], batch: int, stretch: int, flushed: int, shards: int, knows: bool
 ) -> None:
     rows = [row(key, vector=[float(place), 0.0]) for key, place in enumerate(places)]
@@ -100,8 +101,8 @@ def test_equal_rows_come_once_each(
             run(scenario, Options())
 
 
-def test_pages_around_a_row_are_around_its_vector_of_then(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The row changes when its vector was read, and nothing searched for yet."""
+def test_iterator_by_id_uses_vector_at_its_read_timestamp(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The row changes after its vector is read and before the search runs."""
     usual = Reader.search_read
 
     async def scenario(world: World) -> None:
@@ -121,8 +122,8 @@ def test_pages_around_a_row_are_around_its_vector_of_then(monkeypatch: pytest.Mo
     run(scenario, Options())
 
 
-def test_a_page_ends_where_a_client_can_say() -> None:
-    """Clients keep the place as a float32."""
+def test_page_end_is_representable_as_float32() -> None:
+    """Clients store the position as a float32."""
     for begin in (0, 5, 1 << 24, (1 << 24) + 2, 1 << 30):
         end = page_end(begin, 3)
         assert end >= begin + 3

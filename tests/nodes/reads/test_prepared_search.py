@@ -1,5 +1,6 @@
-"""A search that comes again with another vector is answered as if nobody had seen it before, whatever has happened in
-between; and at once where nothing has."""
+"""Prepared searches return the same results as the general path after any change, and skip that path if nothing
+changed.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +57,7 @@ STEPS = st.lists(
 
 
 async def outcome(client: Client, vector: list[float], pattern: int, **shape: Any) -> Any:
-    """All that a reply says but its moment, or the refusal."""
+    """Return the reply without its read timestamp, or the error."""
     try:
         reply = await client.search_reply(vector, 4, pattern=pattern, **{"consistency": BOUNDED, **shape})
     except ElanusError as error:
@@ -120,7 +121,7 @@ class Player:
             await self.step(what)
             vector = [float(self.turn % 7), 0.25]
             for pattern, shape in enumerate(SHAPES, 1):
-                # First as one that is known: the usual way would bring the nodes up to date.
+                # Run the prepared search first, because the general path would refresh the nodes.
                 known, unknown, again = [
                     await outcome(self.client, vector, number, **shape) for number in (pattern, 0, pattern)
                 ]
@@ -130,12 +131,12 @@ class Player:
 @pytest.mark.slow
 @settings(max_examples=8, suppress_health_check=[HealthCheck.too_slow])
 @given(steps=STEPS, shard_count=st.integers(1, 3), seed=st.integers(0, 1000))
-def test_known_searches_are_answered_as_any(steps: list[Any], shard_count: int, seed: int) -> None:
+def test_prepared_search_matches_general_path(steps: list[Any], shard_count: int, seed: int) -> None:
     run(lambda world: Player(world).play(steps, shard_count), Options(), seed=seed)
 
 
 class Calls:
-    """What the streaming node is asked for: reads by the usual way, and repeats."""
+    """Counts general-path reads and prepared searches on the streaming node."""
 
     def __init__(self, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
         self.reads, self.repeats = 0, 0
@@ -160,7 +161,9 @@ class Calls:
 
 @pytest.mark.parametrize("shard_count", [1, 2])
 @pytest.mark.parametrize("shape", AT_ONCE)
-def test_they_are_answered_at_once(shape: dict[str, Any], shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_search_skips_general_path(
+    shape: dict[str, Any], shard_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario(world: World) -> None:
         client, calls = Client(world), Calls(world, monkeypatch)
 
@@ -206,7 +209,7 @@ def test_growing_rows_get_their_interim_index(monkeypatch: pytest.MonkeyPatch) -
 
 
 class OneStep:
-    """Loop time for a single step."""
+    """An event loop budget of a single step."""
 
     def __init__(self) -> None:
         self.left = 1
@@ -217,8 +220,8 @@ class OneStep:
 
 
 @pytest.mark.parametrize("shard_count", [1, 2])
-def test_what_takes_too_long_is_not_begun(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """However little time its first segment takes."""
+def test_search_over_inline_budget_is_not_started(shard_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This holds even if its first segment is cheap."""
     searched: list[VectorSearch] = []
 
     def noted(*asked: Any) -> Planned:
@@ -239,7 +242,7 @@ def test_what_takes_too_long_is_not_begun(shard_count: int, monkeypatch: pytest.
         await world.settle()
         await outcome(client, [9, 0], 1)
         expected = await outcome(client, [9, 0], 1)
-        assert len(searched) > 1  # in as many segments
+        assert len(searched) > 1  # one per segment
         searched.clear()
         calls = Calls(world, monkeypatch)
         monkeypatch.setattr(prepared_search, "LoopTime", OneStep)
@@ -251,8 +254,8 @@ def test_what_takes_too_long_is_not_begun(shard_count: int, monkeypatch: pytest.
     run(scenario, Options(segment_bytes_max=3500))
 
 
-def test_segments_leave_though_they_were_searched_again() -> None:
-    """Nothing holds on to the files of a search that does not come any more."""
+def test_prepared_search_does_not_pin_released_segments() -> None:
+    """A cached plan that is no longer used must not keep segment files open."""
 
     async def scenario(world: World) -> None:
         client = Client(world)

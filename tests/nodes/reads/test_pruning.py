@@ -1,4 +1,4 @@
-"""Reads answer the same whether or not segments that their filter rules out are left out."""
+"""Segment pruning by filter does not change results."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ FILTERS = (
 
 
 def rows(first: int, count: int) -> list[Row]:
-    """With values that rise, as times do; some prices and names are null."""
+    """Return rows with increasing values, like timestamps; some prices and names are null."""
     return [
         row(
             number,
@@ -51,7 +51,7 @@ def rows(first: int, count: int) -> list[Row]:
 
 
 async def filled(client: Client) -> None:
-    """Four sealed segments in each of two shards, some with deletes, and growing rows."""
+    """Create four sealed segments in each of two shards, some with deletes, plus growing rows."""
     await client.create(dynamic=True, shard_count=2)
     for first in range(0, 32, 8):
         await client.insert(rows(first, 8))
@@ -61,7 +61,7 @@ async def filled(client: Client) -> None:
 
 
 async def query(client: Client, text: str, outputs: tuple[str, ...], **params: str) -> list[list[Any]]:
-    """The columns of an answer."""
+    """Return the result columns of a query."""
     request = QueryRequest(
         collection=client.name, filter=text, output_fields=outputs, params=params, consistency=STRONG
     )
@@ -69,7 +69,7 @@ async def query(client: Client, text: str, outputs: tuple[str, ...], **params: s
 
 
 async def answers(client: Client, text: str) -> list[Any]:
-    """Of every kind of read."""
+    """Return the results of every kind of read."""
     return [
         await client.rows(text),
         await client.rows(text, limit=3, offset=1),
@@ -82,7 +82,7 @@ async def answers(client: Client, text: str) -> list[Any]:
 
 
 @pytest.mark.slow
-def test_answers_are_those_of_all_segments(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_does_not_change_results(monkeypatch: pytest.MonkeyPatch) -> None:
     everything: Callable[..., Sequence[SegmentEntry]] = lambda self, filter_: self._entries  # noqa: E731
 
     async def scenario(world: World) -> None:
@@ -101,7 +101,7 @@ CLUSTERED = (ID, VECTOR, msgspec.structs.replace(VALUE, is_clustering_key=True))
 
 
 @pytest.mark.extended
-def test_one_in_a_hundred_rows_of_a_clustered_collection_are_in_few_segments() -> None:
+def test_selective_filter_on_clustered_collection_opens_few_segments() -> None:
     """A filter that passes 1 % of the rows opens at most 5 % of the segments."""
     opened: list[float] = []
     needed = SegmentRanges.needed

@@ -1,4 +1,4 @@
-"""Searches answer the same whether or not segments are left out that hold nothing near; and many are."""
+"""Pruning segments by vector distance skips many segments and does not change results."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MAJOR = CompactRequest(collection="c", major=True)
 
 
 class History:
-    """Rows about a few topics, which come, change and go."""
+    """Inserts, updates and deletes rows clustered around a few topics."""
 
     def __init__(self, client: Client, seed: int, spread: float) -> None:
         self.client = client
@@ -59,7 +59,7 @@ class History:
                 await self.client.world.restart()  # type: ignore[attr-defined]
 
     async def answers(self) -> list[Any]:
-        """Near ones, more than a topic has, some that pass a filter, and those within a distance."""
+        """Return results of a plain search, one larger than a topic, a filtered search and a range search."""
         found = []
         for query in [self.vector() for _ in range(2)]:
             found.append(await self.client.search(query, 5))
@@ -75,7 +75,7 @@ LATER = ("insert", "upsert", "delete", "flush", "compact", "cluster", "restart")
 
 
 def noted(patch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
-    """Of each search that looks at some segments first, how many it opens, and how many there are."""
+    """Record the opened and total segment counts of each search that prunes."""
     opened: list[tuple[int, int]] = []
     left = Look.left
 
@@ -93,7 +93,7 @@ def noted(patch: pytest.MonkeyPatch) -> list[tuple[int, int]]:
 @pytest.mark.parametrize(
     ("metric", "spread"), [("L2", 0.05), *(pytest.param(*one, marks=pytest.mark.extended) for one in FURTHER)]
 )
-def test_answers_are_those_of_all_segments(metric: str, spread: float, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_does_not_change_results(metric: str, spread: float, monkeypatch: pytest.MonkeyPatch) -> None:
     opened = noted(monkeypatch)
 
     async def scenario(world: World) -> None:
@@ -115,7 +115,7 @@ def test_answers_are_those_of_all_segments(metric: str, spread: float, monkeypat
 
 
 @pytest.mark.slow
-def test_few_segments_are_opened_and_fewer_where_that_was_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_few_segments_are_opened_and_fewer_with_approximate_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
     opened = noted(monkeypatch)
 
     async def scenario(world: World) -> None:
@@ -138,7 +138,7 @@ def test_few_segments_are_opened_and_fewer_where_that_was_asked_for(monkeypatch:
             assert len(await history.client.search(query, 10)) == 10
             assert len(await history.client.search(query, 1500)) == 1500
         assert max(few for few, _ in opened[::2]) <= 2 and min(few for few, _ in opened[1::2]) > 10
-        # An iterator needs them all: what it misses on one page is on none.
+        # An iterator must search all segments: a row missed in one batch would never be returned.
         iterates = {"params": {"iterator": "true"}}
         between = [(0.5 * (one + other)).tolist() for one, other in pairwise(history.topics)]
         found = [await history.client.search(query, 20, **iterates) for query in between]

@@ -1,5 +1,8 @@
-"""Arrays and structs with elements that are null, against lists: any sequence of writes, of parts that come and go, of
-flushes, compactions, restarts and crashes leaves all rows and the answers of filters equal to the model."""
+"""Arrays and struct arrays with null elements, checked against lists.
+
+Rows and filter results match the model after any sequence of writes, sub-field changes, flushes, compactions, restarts
+and crashes.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,7 @@ FILTERS: Final[dict[str, Callable[[Row], bool]]] = {
 
 
 class Player:
-    """Plays steps on a world and on rows by key."""
+    """Applies steps to both the server and a dict of rows."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -100,7 +103,7 @@ class Player:
         self.rows |= {row["id"]: row for row in rows}
 
     async def operate(self, operation: FieldOperation, value: int | None) -> None:
-        """On all rows that it does not make too long, or that have a first element."""
+        """Apply the operation to every row where it is valid: within capacity, or with a first element."""
         is_at = operation is FieldOperation.REPLACE_AT
         keys = [key for key, row in self.rows.items() if (row["tags"] if is_at else len(row["tags"]) < 4)]
         if not keys:
@@ -117,7 +120,7 @@ class Player:
             self.rows[key] = {**self.rows[key], "tags": changed}
 
     async def change_parts(self) -> None:
-        """A further part is null in all elements that are there, also if it was there before."""
+        """Add or drop a sub-field. An added one is null in all existing elements, even if it existed before."""
         if self.has_end:
             await refused(self.change(DropField("clips[start]")), BadParameterError, "determines the element count")
             await self.change(DropField("clips[end]"))
@@ -160,8 +163,8 @@ def play(steps: list[Any], *, codec: bool) -> None:
 
 
 @pytest.mark.slow
-def test_one_history() -> None:
-    """Of every kind of step, each upon rows in files and rows that are not."""
+def test_fixed_history_equals_the_model() -> None:
+    """Covers every kind of step, on both sealed and growing rows."""
     some: dict[int, Any] = {0: ([1, None, 2], [(1, None), (None, 2)]), 1: ([None], None), 2: ([], [])}
     others: dict[int, Any] = {1: ([None, 1], [(None, None)]), 6: ([0, 0, None], [(0, 1), (1, 1), (None, 2)])}
     removed, put = (FieldOperation.REMOVE, None), (FieldOperation.REPLACE_AT, None)
@@ -177,7 +180,7 @@ def test_any_sequence_of_steps_equals_the_model(steps: list[Any], codec: bool) -
 
 @pytest.mark.slow
 def test_indexes_leave_nulls_out() -> None:
-    """Of a vector part, and of a further part that came when its rows were in files."""
+    """Covers a vector sub-field, and a sub-field added after the rows were sealed."""
     count, chance = 1200, np.random.default_rng(3)
     vectors = chance.normal(size=(count, 2, 4)).astype("<f4")
     vectors[::3, 0] = vectors[1::5, 1] = np.nan

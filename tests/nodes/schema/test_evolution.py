@@ -1,6 +1,8 @@
-"""Schemas that change under rows, against a dictionary: any sequence of fields that come, go and come back as others,
-of undeclared keys that are taken or not, of writes, flushes, compactions, restarts and crashes leaves all rows and
-the answers of filters equal to the model."""
+"""Online schema evolution, checked against a dict.
+
+Rows and filter results match the model after any sequence of adding, dropping and retyping fields, toggling the dynamic
+field, writes, flushes, compactions, restarts and crashes.
+"""
 
 from __future__ import annotations
 
@@ -41,19 +43,18 @@ STEPS = st.lists(
 
 
 class Player:
-    """Plays steps on a world and on rows by key. Of each row it knows the values of its fields, and its undeclared
-    keys."""
+    """Applies steps to both the server and a model that holds each row's field values and dynamic keys."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.client = Client(world, fields=(ID, VECTOR))
         self.fields: dict[str, str] = {}
-        """The kind of each that is there."""
+        """The type of each current field."""
         self.rows: dict[int, dict[str, Any]] = {}
         self.undeclared: dict[int, dict[str, Any]] = {}
 
     def meant(self, name: str, value: int | None) -> Any:
-        """What a field of this name holds for a value."""
+        """Convert a value to the type of the named field."""
         kind = self.fields[name]
         if value is None:
             return 7 if kind == "seven" else None
@@ -100,7 +101,7 @@ class Player:
         self.undeclared = {key: {} for key in self.rows}
 
     async def write(self, values: dict[int, int | None]) -> None:
-        """The value under every name, declared or not, where that is taken."""
+        """Write the value under every name that is accepted, as a field or a dynamic key."""
         free = [name for name in NAMES if name not in self.fields] if self.client.dynamic else []
         sent = []
         for key, value in values.items():
@@ -111,7 +112,7 @@ class Player:
         await self.client.upsert(sent)
 
     async def change(self, name: str) -> None:
-        """One field of all rows."""
+        """Update one field in all rows."""
         if name in self.fields and self.rows:
             value = self.meant(name, 2)
             await self.client.upsert([{"id": key, name: value} for key in self.rows], partial_update=True)
@@ -148,8 +149,8 @@ def play(steps: list[tuple[str, Any]], *, codec: bool) -> None:
 
 
 @pytest.mark.slow
-def test_one_history() -> None:
-    """Of every kind of step, each upon rows in files and rows that are not."""
+def test_fixed_history_equals_the_model() -> None:
+    """Covers every kind of step, on both sealed and growing rows."""
     some, others = {0: 1, 1: 2, 2: None}, {2: 2, 5: 1}
     steps: list[tuple[str, Any]] = [
         ("dynamic", None),

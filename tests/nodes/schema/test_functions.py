@@ -1,4 +1,4 @@
-"""BM25 comes to a collection that has rows, and leaves it: all rows are filled in the background, wherever they are."""
+"""Adding and dropping functions on a non-empty collection; existing rows are backfilled in the background."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def changing(**how: Any) -> ChangeFunctionRequest:
 
 
 @pytest.mark.parametrize(("shards", "kind"), [(1, DataType.VARCHAR), (3, DataType.TEXT)])
-def test_a_function_fills_the_rows_that_are_there(shards: int, kind: DataType) -> None:
+def test_added_function_backfills_existing_rows(shards: int, kind: DataType) -> None:
     async def scenario(world: World) -> None:
         client, texts = TextClient(world), dict[int, str]()
         client.fields = (ID, msgspec.structs.replace(TEXT, data_type=kind), VALUE)
@@ -73,7 +73,7 @@ async def refuses(change: Callable[[], Any], text: str) -> None:
         await change()
 
 
-def test_what_changes_about_functions() -> None:
+def test_altering_and_dropping_functions() -> None:
     async def scenario(world: World) -> None:
         client = TextClient(world)
         await client.create_texts()
@@ -107,8 +107,8 @@ def test_what_changes_about_functions() -> None:
     run(scenario)
 
 
-def test_vectors_are_searched_on_without_the_function_that_made_them() -> None:
-    """Those that come later are the client's, or none."""
+def test_vectors_stay_searchable_after_their_function_is_dropped() -> None:
+    """Later rows have client-supplied vectors, or none."""
     signature = FieldSchema(0, "signature", DataType.BINARY_VECTOR, type_params={"dim": "64"})
     signing = FunctionSchema(0, "sign", 4, input_field_names=("text",), output_field_names=("signature",))
 

@@ -1,4 +1,4 @@
-"""Schemas that change under rows, truncation and time to live: whole, repeated, and killed at every step."""
+"""Adding fields, truncation and TTL: atomic, repeatable and safe under a crash at any step."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def alter(client: Client, **properties: str) -> None:
 
 
 async def killed_after(world: World, call: Awaitable[Any], steps: int) -> bool:
-    """Run `call` for some steps of the event loop, then kill the process and start the next; whether it had ended."""
+    """Run `call` for some event loop steps, then crash and restart. Return whether the call had finished."""
     task = asyncio.ensure_future(call)
     for _ in range(steps):
         await asyncio.sleep(0)
@@ -53,7 +53,9 @@ async def killed_after(world: World, call: Awaitable[Any], steps: int) -> bool:
 
 
 def test_added_fields_are_read_everywhere(composed: Any) -> None:
-    """Sealed, growing, later rows; filters, searches, partial upserts, compaction; a restart after each."""
+    """Covers sealed, growing and later rows, with filters, searches, partial upserts and compaction, restarting after
+    each.
+    """
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -83,8 +85,8 @@ def test_added_fields_are_read_everywhere(composed: Any) -> None:
     composed(scenario, **BUSY)
 
 
-def test_a_definition_that_no_store_takes_is_refused_before_it_begins() -> None:
-    """Each process that started would carry it on, and fail."""
+def test_oversized_ddl_is_rejected_before_it_starts() -> None:
+    """Otherwise every restart would resume the operation and fail."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -114,7 +116,7 @@ def test_the_consistency_level_changes_as_a_property() -> None:
 
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_add_field_killed_at_every_step(first: int) -> None:
-    """The next process has either schema, whole; the call can be made again; every row is there."""
+    """After the restart the schema is entirely old or new, the call can be retried, and no row is lost."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -146,7 +148,7 @@ def test_add_field_killed_at_every_step(first: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_truncate_killed_at_every_step(first: int) -> None:
-    """Either all rows or none; never some; and what is written afterwards stays."""
+    """Either all rows remain or none, and later writes persist."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -176,7 +178,7 @@ def test_truncate_killed_at_every_step(first: int) -> None:
 
 
 def test_truncate_under_writers(composed: Any) -> None:
-    """Rows acknowledged before it began are gone, rows begun after it ended are there."""
+    """Rows acknowledged before the truncate are gone; rows written after it remain."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -210,7 +212,7 @@ def test_truncate_under_writers(composed: Any) -> None:
 
 
 def test_a_partial_upsert_of_an_older_schema_keeps_new_fields(composed: Any) -> None:
-    """The proxy's description is old: the write is made again under the newest schema, not with the field left out."""
+    """The proxy's cached schema is stale, so the write must be retried under the newest schema."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -232,7 +234,7 @@ def test_a_partial_upsert_of_an_older_schema_keeps_new_fields(composed: Any) -> 
 
 
 def test_the_dynamic_field_is_switched_on_and_off(composed: Any) -> None:
-    """Off, it is gone with its index; on again, it has nothing of what it held."""
+    """Disabling drops the field and its index; after re-enabling it is empty."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -264,9 +266,11 @@ def test_the_dynamic_field_is_switched_on_and_off(composed: Any) -> None:
 
 
 @pytest.mark.parametrize("codec", [False, True])
-def test_rows_outlive_their_time_and_are_purged(codec: bool) -> None:
-    """Gone at once from every read, later from the files; no time to live before that brings them back. The invariants
-    know of no time to live and are not checked."""
+def test_expired_rows_are_hidden_then_purged(codec: bool) -> None:
+    """Expired rows vanish from reads at once and from files later; changing the TTL then does not restore them.
+
+    The invariants ignore TTL, so they are not checked.
+    """
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -298,8 +302,8 @@ def test_rows_outlive_their_time_and_are_purged(codec: bool) -> None:
 
 
 @pytest.mark.parametrize("kind", [DataType.BINARY_VECTOR, DataType.SPARSE_FLOAT_VECTOR, DataType.TEXT])
-def test_a_clustering_key_that_cannot_put_rows_in_order_does_no_harm(kind: DataType) -> None:
-    """A field that joins a collection may be called so, whatever it holds."""
+def test_unorderable_clustering_key_is_harmless(kind: DataType) -> None:
+    """An added field of any type may be marked as the clustering key."""
 
     async def scenario(world: World) -> None:
         client = Client(world)

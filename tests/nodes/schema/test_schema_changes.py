@@ -1,4 +1,4 @@
-"""Fields that leave a schema under rows, and come back under the same name: whole, repeated, killed at every step."""
+"""Dropping fields and re-adding their names: atomic, repeatable and safe under a crash at any step."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ async def schema_of(client: Client) -> CollectionSchema:
     return (await client.proxy.describe_collection(CollectionRequest(collection=client.name))).schema
 
 
-def test_a_field_that_comes_back_under_its_name_is_another(composed: Any) -> None:
-    """Sealed, growing and later rows; through restarts, flushes and compactions."""
+def test_readded_field_has_none_of_the_old_values(composed: Any) -> None:
+    """Covers sealed, growing and later rows, across restarts, flushes and compactions."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -70,8 +70,7 @@ def test_a_field_that_comes_back_under_its_name_is_another(composed: Any) -> Non
     composed(scenario, **BUSY)
 
 
-def test_a_field_comes_with_its_index(composed: Any) -> None:
-    """Both or neither."""
+def test_field_and_its_index_are_added_atomically(composed: Any) -> None:
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -92,7 +91,7 @@ def test_a_field_comes_with_its_index(composed: Any) -> None:
     composed(scenario)
 
 
-def test_what_cannot_be_dropped() -> None:
+def test_invalid_field_drops_are_rejected() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -115,7 +114,7 @@ def test_what_cannot_be_dropped() -> None:
 
 
 async def stored_fields(world: World, client: Client) -> set[int]:
-    """The fields of which the files of the newest manifests have values."""
+    """Return the fields that have values in the files of the newest manifests."""
     process, found = world.process, set[int]()
     described = await client.proxy.describe_collection(CollectionRequest(collection=client.name))
     for vchannel in described.virtual_channels:
@@ -126,8 +125,8 @@ async def stored_fields(world: World, client: Client) -> set[int]:
     return found
 
 
-def test_what_was_dropped_leaves_the_store(composed: Any) -> None:
-    """Vectors have files of their own, which go by themselves; scalars go when their segment is compacted."""
+def test_dropped_field_data_is_deleted(composed: Any) -> None:
+    """Vector files are deleted directly; scalar values are removed when their segment is compacted."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -151,8 +150,8 @@ def test_what_was_dropped_leaves_the_store(composed: Any) -> None:
     composed(scenario)
 
 
-def test_a_proxy_that_was_told_nothing_mixes_no_schemas(composed: Any) -> None:
-    """Its reads mean what they meant, or are planned anew: under a name that came back no old filter finds anything."""
+def test_proxy_with_stale_schema_never_mixes_schemas(composed: Any) -> None:
+    """Its reads keep their meaning or are replanned: an old filter never matches a re-added field."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -169,7 +168,7 @@ def test_a_proxy_that_was_told_nothing_mixes_no_schemas(composed: Any) -> None:
         told.clear()
         await change(client, DropField("value"))
         assert await client.ids('name == "n3"') == [3]
-        assert await client.ids("value < 15") == []  # a key of the dynamic field by now
+        assert await client.ids("value < 15") == []  # `value` is now a dynamic key
         for field in (VALUE, COLOUR):
             await add(client, field)
         assert await client.ids('colour == "red"') == []
@@ -182,7 +181,7 @@ def test_a_proxy_that_was_told_nothing_mixes_no_schemas(composed: Any) -> None:
 
 @pytest.mark.parametrize("first", range(STEPS_BETWEEN_KILLS))
 def test_drop_field_killed_at_every_step(first: int) -> None:
-    """The next process has the field or has it not, whole; the call can be made again; what comes back is empty."""
+    """After the restart the field is intact or gone, the call can be retried, and a re-added field is empty."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -209,7 +208,7 @@ def test_drop_field_killed_at_every_step(first: int) -> None:
 
 
 def test_a_schema_changes_under_readers_and_writers(composed: Any) -> None:
-    """Nobody is refused but for what isn't there: the field comes and goes, and the others are written and read."""
+    """While one field is added and dropped, only requests that use the missing field fail."""
 
     async def scenario(world: World) -> None:
         client, written = Client(world), 0
@@ -231,7 +230,7 @@ def test_a_schema_changes_under_readers_and_writers(composed: Any) -> None:
                 await world.sleep(0.01)
 
         async def ask() -> None:
-            """For the field: it has its values, or it isn't there."""
+            """Query the field, which must either have its values or not exist."""
             while not is_over:
                 try:
                     assert await client.ids("value == 7") == []
@@ -256,8 +255,8 @@ def part(name: str, kind: DataType, **params: str) -> FieldSchema:
     return FieldSchema(0, f"clips[{name}]", DataType.ARRAY, element_type=kind, nullable=True, type_params=params)
 
 
-def test_an_array_of_structs_comes_and_goes_by_parts(composed: Any) -> None:
-    """Rows that are there have no array; a row has all parts of it or none."""
+def test_struct_array_and_its_sub_fields_can_be_added_and_dropped(composed: Any) -> None:
+    """Existing rows have no array; a row has either all sub-fields or none."""
 
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -1,5 +1,4 @@
-"""TEXT fields against a dictionary at every moment of random histories; and where their values lie: apart from the
-rows, handed on from merge to merge, and gone with the rows."""
+"""TEXT fields checked against a dict over random histories, and the lifecycle of their separate value files."""
 
 from __future__ import annotations
 
@@ -39,7 +38,7 @@ AGAIN = ("upsert", [0])
 
 
 def text_of(key: int, turn: int) -> str | None:
-    """None for some; for others up to 200 KB."""
+    """Return None for some keys, and up to 200 KB of text for the others."""
     if key % 5 == 0:
         return None
     return f"k{key} turn{turn} " + "long text " * (20_000 if key % 7 == 0 else key)
@@ -74,10 +73,8 @@ async def step(world: World, client: Client, texts: dict[int, str | None], what:
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @example([("upsert", [18]), *[AGAIN] * 3, ("flush", []), *[AGAIN] * 2, ("flush", []), *[AGAIN] * 3], True, True)
 @given(STEPS, st.booleans(), st.booleans())
-def test_texts_are_those_that_were_written(
-    steps: list[tuple[str, list[int]]], hands_on: bool, has_small_disk: bool
-) -> None:
-    """Whether files are handed on or joined, and whether they are always near or not."""
+def test_text_values_round_trip(steps: list[tuple[str, list[int]]], hands_on: bool, has_small_disk: bool) -> None:
+    """Covers reused and rewritten text files, with and without eviction."""
 
     async def scenario(world: World) -> None:
         client, texts = Client(world, fields=(ID, VECTOR, BODY)), dict[int, str | None]()
@@ -101,7 +98,7 @@ def test_texts_are_those_that_were_written(
 
 
 async def text_files(world: World, client: Client) -> list[TextFile]:
-    """Those that the newest manifest names."""
+    """Return the text files in the newest manifest."""
     process = world.process
     (vchannel,) = (await client.proxy.describe_collection(CollectionRequest(collection="c"))).virtual_channels
     head = await Manifests(process.runtime, process.meta, process.objects).read(vchannel)
@@ -110,14 +107,14 @@ async def text_files(world: World, client: Client) -> list[TextFile]:
 
 
 async def is_stored(world: World, word: str) -> bool:
-    """Whether any file of texts has the word."""
+    """Return whether any text file contains the word."""
     objects = world.process.objects
     keys = [key for key in await objects.list(paths.COLLECTIONS_PREFIX) if "/text-" in key]
     files = [open_texts(await objects.get(key), key) for key in keys]
     return any(word in text for file in files for text in file.take(pa.array(range(len(file)))).to_pylist())
 
 
-def test_merges_hand_on_files_until_a_text_of_theirs_has_to_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_merges_reuse_text_files_until_a_value_must_be_purged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(placed_texts, "HANDED_ON_BYTES_MIN", 2000)
 
     async def scenario(world: World) -> None:
@@ -125,7 +122,7 @@ def test_merges_hand_on_files_until_a_text_of_theirs_has_to_go(monkeypatch: pyte
         await client.create()
 
         async def fill(first: int, size: int) -> None:
-            numbers = " ".join(str(7919 * number * first % 1_000_003) for number in range(size))  # hard to pack
+            numbers = " ".join(str(7919 * number * first % 1_000_003) for number in range(size))  # compresses poorly
             keys = (first, first + 10)
             await client.insert([{"id": key, "vector": [0.0, 0.0], "body": f"word{key} {numbers}"} for key in keys])
             await client.flush()
@@ -144,7 +141,7 @@ def test_merges_hand_on_files_until_a_text_of_theirs_has_to_go(monkeypatch: pyte
         await client.flush()
         await world.sleep(2 * RETENTION_MS / 1000)
         await client.compact()
-        await fill(5, 2)  # files stay for one manifest longer than they are named
+        await fill(5, 2)  # files outlive their last manifest by one version
         await world.settle()
         left = await text_files(world, client)
         assert left[0] == second and [one.text_count for one in left] == [2, 5, 2]

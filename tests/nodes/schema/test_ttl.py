@@ -1,5 +1,4 @@
-"""Rows that live until the time in one of their fields, against a dictionary: whatever was written, sealed, merged and
-restarted, and however fresh a read asks to be."""
+"""Per-row TTL from a timestamp field, checked against a dict for any history and consistency level."""
 
 from __future__ import annotations
 
@@ -45,7 +44,7 @@ LEVELS = (
 
 
 class Reference:
-    """The rows by key: value, and until when they live."""
+    """The model: each key's value and expiry time."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -61,7 +60,7 @@ class Reference:
 
 
 async def check(client: Client, reference: Reference) -> None:
-    """Every kind of read, all of them in a time in which no row goes."""
+    """Check every kind of read within an interval in which no row expires."""
     while True:
         living = reference.living()
         keys = list(living)
@@ -105,7 +104,7 @@ async def step(client: Client, reference: Reference, what: str, how: Any, number
 @pytest.mark.slow
 @settings(max_examples=40, suppress_health_check=[HealthCheck.too_slow])
 @given(STEPS, st.integers(1, 2))
-def test_rows_live_until_their_time(steps: list[tuple[str, Any]], shards: int) -> None:
+def test_rows_are_visible_until_they_expire(steps: list[tuple[str, Any]], shards: int) -> None:
     async def scenario(world: World) -> None:
         client, reference = Client(world, fields=(*FIELDS, UNTIL)), Reference(world)
         await client.create(shard_count=shards, properties={TTL_FIELD_PROPERTY: "until"})
@@ -117,9 +116,10 @@ def test_rows_live_until_their_time(steps: list[tuple[str, Any]], shards: int) -
 
 
 @pytest.mark.parametrize("retention_s", [0, 10])
-def test_expired_rows_leave_the_files(retention_s: int) -> None:
-    """A compaction that is asked for takes what no pinned read may see any more; one comes by itself when half of a
-    segment's time is over."""
+def test_expired_rows_are_purged_from_files(retention_s: int) -> None:
+    """Manual compaction purges rows that no pinned read can see; an automatic one starts when half a segment has
+    expired.
+    """
 
     async def scenario(world: World) -> None:
         client, reference = Client(world, fields=(*FIELDS, UNTIL)), Reference(world)
@@ -153,7 +153,7 @@ def test_expired_rows_leave_the_files(retention_s: int) -> None:
 
 
 class Pages:
-    """A search iterator over all rows, nearest first, by pages of one."""
+    """A search iterator over all rows, nearest first, with batch size 1."""
 
     def __init__(self, client: Client, **more: Any) -> None:
         self._client = client
@@ -161,7 +161,7 @@ class Pages:
         self._moment: dict[str, Any] = more
 
     async def next(self) -> list[int]:
-        """The key on the next page, with its field."""
+        """Return the key in the next batch, checking its output field."""
         reply = await self._client.search_reply([0, 0], 1, params=self._params, output_fields=("name",), **self._moment)
         keys: list[int] = python_values(reply.keys)
         assert not keys or python_values(reply.fields[0].column) == [f"n{keys[0]}"]
@@ -174,9 +174,11 @@ class Pages:
 
 
 @pytest.mark.parametrize("knows", [True, False])
-def test_an_iterator_has_the_rows_that_lived_when_it_began(knows: bool) -> None:
-    """However long nobody has written by then, and whether or not its proxy knows it. It is refused once rows are gone
-    from the files that lived then."""
+def test_iterator_sees_rows_that_were_live_at_its_start(knows: bool) -> None:
+    """Holds after any idle time, with or without cached iterator state.
+
+    The iterator fails once such rows are purged.
+    """
 
     async def scenario(world: World) -> None:
         client, reference = Client(world, fields=(*FIELDS, UNTIL)), Reference(world)
@@ -202,8 +204,8 @@ def test_an_iterator_has_the_rows_that_lived_when_it_began(knows: bool) -> None:
         run(scenario, Options(retention_ms=60_000))
 
 
-def test_an_iterator_of_rows_that_live_equally_long() -> None:
-    """The same. The invariants know of no such time, and are not checked."""
+def test_iterator_with_collection_ttl_sees_rows_live_at_its_start() -> None:
+    """The invariants ignore collection TTL, so they are not checked."""
 
     async def scenario(world: World) -> None:
         client = Client(world)

@@ -1,4 +1,4 @@
-"""Writes are slowed and then refused before memory or the disk run out, and reads go on."""
+"""Backpressure: writes are throttled, then rejected, before memory or disk runs out; reads continue."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _roles(context: ProcessContext, share: Callable[[], float]) -> Roles:
 
 
 @pytest.mark.parametrize("error", [MemoryFullError, DiskFullError])
-def test_a_node_without_room_takes_no_writes(error: type[ElanusError]) -> None:
+def test_writes_are_rejected_when_memory_or_disk_is_full(error: type[ElanusError]) -> None:
     memory_share, free_bytes = 0.5, 1 << 40
 
     def make(context: ProcessContext) -> Roles:
@@ -53,7 +53,7 @@ def test_a_node_without_room_takes_no_writes(error: type[ElanusError]) -> None:
     play_cluster(scenario, ClusterOptions(), make=make)
 
 
-def test_writes_wait_the_longer_the_less_memory_is_left() -> None:
+def test_write_delay_grows_with_memory_use() -> None:
     memory_share = 0.0
 
     def make(context: ProcessContext) -> Roles:

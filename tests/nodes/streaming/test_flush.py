@@ -1,4 +1,4 @@
-"""Flush as those see it who wait for it, by name, by time or by segment ids alone, and many flushes at once."""
+"""Waiting for a flush by name, timestamp or segment ids, and concurrent flushes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def _flush(client: Client) -> FlushedCollection:
 
 
 async def _wait(world: World, **named: Any) -> int:
-    """Ask by segment ids until all is sealed; how often it was not."""
+    """Poll by segment ids until all are sealed, and return the number of negative replies."""
     for turn in range(100):
         if await world.proxy.flush_state(FlushStateRequest(**named)):
             return turn
@@ -33,7 +33,7 @@ async def _growing_rows(world: World) -> int:
 
 
 @pytest.mark.parametrize("timed", [False, True])
-def test_a_flush_is_waited_for_by_segment_ids_alone(composed: Any, timed: bool) -> None:
+def test_flush_state_by_segment_ids_alone(composed: Any, timed: bool) -> None:
     async def scenario(world: World) -> None:
         clients = [Client(world, name) for name in ("one", "two")]
         for client in clients:
@@ -53,7 +53,7 @@ def test_a_flush_is_waited_for_by_segment_ids_alone(composed: Any, timed: bool) 
     composed(scenario)
 
 
-def test_nobody_waits_for_segments_that_are_gone(composed: Any) -> None:
+def test_flush_state_is_done_for_removed_segments(composed: Any) -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -67,7 +67,7 @@ def test_nobody_waits_for_segments_that_are_gone(composed: Any) -> None:
     composed(scenario)
 
 
-def test_many_flushes_of_one_channel_get_in_nobodys_way(composed: Any) -> None:
+def test_concurrent_flushes_on_one_channel_do_not_conflict(composed: Any) -> None:
     async def scenario(world: World) -> None:
         clients = [Client(world, f"c{number}") for number in range(12)]
         for client in clients:

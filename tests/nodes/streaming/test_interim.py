@@ -1,4 +1,4 @@
-"""A real server whose growing rows get an interim index: what clients see stays what an exact search sees."""
+"""On a real server, an interim index over growing rows preserves the visibility and recall of exact search."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BUILT_S_MAX = 60.0
 
 
 def vectors_of(count: int, seed: int) -> np.ndarray:
-    """Around 40 centres."""
+    """Return vectors clustered around 40 centres."""
     random = np.random.default_rng(seed)
     centres = np.random.default_rng(0).normal(size=(40, DIMENSION))
     return np.asarray(centres[random.integers(0, 40, count)] + random.normal(size=(count, DIMENSION)), np.float32)
@@ -35,10 +35,10 @@ def insert(client: MilvusClient, values: np.ndarray, first: int) -> None:
 
 
 def recall(client: MilvusClient, values: np.ndarray, alive: np.ndarray, filter_: str = "") -> float:
-    """Against a plain product over the rows that are alive; no other row may come back."""
+    """Return the recall against brute force over the live rows, asserting that no other row is returned."""
     queries = vectors_of(10, 77)
     found = client.search("growing", list(queries), limit=K, filter=filter_)
-    # Less the length of each query, which changes no order.
+    # Omits the query's norm, which does not affect the order.
     distances = (values**2).sum(axis=1, dtype=np.float64) - 2 * (queries.astype(np.float64) @ values.T)
     distances[:, ~alive] = np.inf
     truth = np.argsort(distances, axis=1)[:, :K]
@@ -48,7 +48,7 @@ def recall(client: MilvusClient, values: np.ndarray, alive: np.ndarray, filter_:
 
 
 @pytest.mark.parametrize("enabled", ["true", "false"])
-def test_growing_rows_are_searched_through_an_index_and_nothing_else_changes(tmp_path: Path, enabled: str) -> None:
+def test_interim_index_preserves_search_results(tmp_path: Path, enabled: str) -> None:
     flags = ("--set", f"index.interim_enabled={enabled}", "--set", "log.pchannel_count=1", "--log-level", "info")
     server = LocalServer(tmp_path / "data", *flags).wait_ready()
     client = MilvusClient(server.uri)
@@ -63,7 +63,7 @@ def test_growing_rows_are_searched_through_an_index_and_nothing_else_changes(tmp
             assert time.monotonic() - began_s < BUILT_S_MAX, server.errors()
             time.sleep(0.1)
         assert recall(client, values, alive) >= 0.95
-        # New rows, rows that are gone, and rows that are others now, each visible with the next search.
+        # Inserts, deletes and upserts are each visible to the next search.
         insert(client, values[ROWS:], ROWS)
         client.delete("growing", ids=list(range(2000)))
         alive = np.arange(len(values)) >= 2000
@@ -80,8 +80,8 @@ def test_growing_rows_are_searched_through_an_index_and_nothing_else_changes(tmp
         server.kill()
 
 
-def test_a_build_that_finds_no_room_is_put_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It runs in a task of its own, and whose task dies ends the server."""
+def test_interim_build_is_postponed_when_thread_pool_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The build runs in its own task, whose failure would stop the server."""
 
     def full(*_: object) -> None:
         raise OverloadedError("serving: too many calls wait")

@@ -1,4 +1,4 @@
-"""Shards that are asked together answer as if each had been asked alone, and in fewer messages."""
+"""Batched shard reads return the same results as individual ones, in fewer messages."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ FILTERS = ("", "value < 3", "id in [1, 2, 3, 50, 51]", "value == 99", "no_such_f
 
 
 async def filled(world: ClusterWorld) -> tuple[Client, CollectionReply]:
-    """A collection whose shards have sealed rows, growing rows and deletes."""
+    """Create a collection whose shards have sealed rows, growing rows and deletes."""
     client = Client(cast("Any", world), "c")
     await client.create(shard_count=SHARDS)
     await client.insert([row(number, number % 7) for number in range(200)])
@@ -52,7 +52,7 @@ async def filled(world: ClusterWorld) -> tuple[Client, CollectionReply]:
 
 
 def drawn(chance: random.Random, schema: CollectionSchema) -> ShardRead:
-    """A search or a query of any kind."""
+    """Return a random search or query."""
     ids = {field.name: field.field_id for field in schema.fields}
     read = ShardRead(
         vchannel="",
@@ -70,14 +70,14 @@ def drawn(chance: random.Random, schema: CollectionSchema) -> ShardRead:
 
 
 def told(answer: ReadAnswer) -> object:
-    """What can be compared."""
+    """Return a comparable form of a result."""
     return (type(answer), answer.message) if isinstance(answer, ElanusError) else encode(answer)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("codec", [False, True], ids=["direct", "codec"])
-def test_any_read_is_answered_as_by_single_calls(codec: bool) -> None:
-    """Every node is asked about all shards; those of others it refuses, each by itself."""
+def test_batched_reads_match_single_calls(codec: bool) -> None:
+    """Every node is asked for all shards and rejects, individually, those it does not own."""
 
     async def scenario(world: ClusterWorld) -> None:
         _, described = await filled(world)
@@ -99,7 +99,7 @@ def test_any_read_is_answered_as_by_single_calls(codec: bool) -> None:
 
 @pytest.fixture
 def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[tuple[str, str]]:
-    """Reads that cross the network, by who answers and the name of the call."""
+    """Count the reads that cross the network, by target node and method."""
     found, run = Counter[tuple[str, str]](), MemoryTransport._run
 
     async def counted(self: MemoryTransport, there: MemoryTransport, method: Any, work: Any) -> Any:
@@ -125,7 +125,7 @@ def test_a_search_takes_one_call_to_each_node(calls: Counter[tuple[str, str]]) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "name"), [(StreamingNode, "read_shards"), (QueryNode, "read_segments")])
-def test_nodes_of_an_older_release_are_asked_one_by_one(
+def test_older_nodes_get_unbatched_calls(
     kind: type, name: str, monkeypatch: pytest.MonkeyPatch, calls: Counter[tuple[str, str]]
 ) -> None:
     async def refuse(*_: Any, **__: Any) -> None:
@@ -142,13 +142,13 @@ def test_nodes_of_an_older_release_are_asked_one_by_one(
     play_cluster(scenario, ClusterOptions(pchannel_count=SHARDS, query=1))
 
 
-# --- parts for query nodes ------------------------------------------------------------------------------------------
+# --- batched segment reads ---
 def part(segment_id: int, vector: VectorQuery | None = None) -> SegmentRead:
     read = ShardRead(vchannel=f"v{segment_id}", level=ConsistencyLevel.BOUNDED, vector=vector)
     return SegmentRead(segment_ids=(segment_id,), deletes_through=ORIGIN, read=read)
 
 
-def test_vectors_that_parts_share_are_sent_once() -> None:
+def test_shared_query_vectors_are_sent_once() -> None:
     one, other = (VectorQuery(field_id=1, metric="L2", k=3, queries=np.ones((1, 999), np.float32)) for _ in range(2))
     reads = [part(1, one), part(2, one), part(3, other)]
     packed = SegmentReads.of(reads)
@@ -159,7 +159,7 @@ def test_vectors_that_parts_share_are_sent_once() -> None:
 
 
 class Node:
-    """Finds as many rows as the segment's id says; refuses segment 0. `fails`: every call."""
+    """A fake node that returns as many rows as the segment id and rejects segment 0. `fails` fails every call."""
 
     def __init__(self) -> None:
         self.calls: list[int] = []
@@ -189,7 +189,7 @@ def played(scenario: Callable[[Runtime, Node, Callable[[int], Any]], Any]) -> No
     virtual_time.run(main)
 
 
-def test_parts_that_come_at_about_the_same_time_go_together() -> None:
+def test_nearly_simultaneous_reads_are_batched() -> None:
     async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
         async def later(number: int) -> Any:
             await runtime.clock.sleep(0)
@@ -205,7 +205,7 @@ def test_parts_that_come_at_about_the_same_time_go_together() -> None:
     played(scenario)
 
 
-def test_a_call_that_fails_fails_for_all_parts_and_no_later_one() -> None:
+def test_failed_call_fails_only_its_own_batch() -> None:
     async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
         node.fails = True
         found = await asyncio.gather(ask(1), ask(2))
@@ -216,7 +216,7 @@ def test_a_call_that_fails_fails_for_all_parts_and_no_later_one() -> None:
     played(scenario)
 
 
-def test_a_part_whose_caller_is_gone_leaves_no_other_waiting() -> None:
+def test_cancelled_read_does_not_block_its_batch() -> None:
     async def scenario(runtime: Runtime, node: Node, ask: Callable[[int], Any]) -> None:
         first, second = asyncio.ensure_future(ask(1)), asyncio.ensure_future(ask(2))
         await runtime.clock.sleep(0)

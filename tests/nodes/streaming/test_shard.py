@@ -1,4 +1,4 @@
-"""What a shard may serve, told by the manifests it knows."""
+"""Which manifests a shard may serve."""
 
 from __future__ import annotations
 
@@ -27,8 +27,11 @@ def manifest(version: int, flushed_through: Position) -> Manifest:
 
 
 def test_an_owner_serves_no_manifest_from_before_its_replay() -> None:
-    """Story: the owner flushed and left. The next one replays above the new manifest and is told to serve the old one,
-    whose coordinator has yet to hear of the flush: the rows between the two would be in neither part of the view."""
+    """The previous owner flushed and left.
+
+    The new owner replays from the new manifest, but the coordinator has not seen the flush and sends the old one. The
+    rows between the two would be missing from the view.
+    """
     older, newer = manifest(1, Position(1, 3)), manifest(2, Position(1, 9))
     shard = Shard(newer, SCHEMA, committed=True, replay_after=older.flushed_through)
     with pytest.raises(UnavailableError, match="a newer manifest is needed"):
@@ -40,7 +43,7 @@ def test_an_owner_serves_no_manifest_from_before_its_replay() -> None:
 
 
 def test_an_owner_serves_the_manifest_before_its_own_flush() -> None:
-    """Its memory still holds what the flush has sealed."""
+    """The flushed rows are still in memory."""
     older, newer = manifest(1, Position(1, 3)), manifest(2, Position(1, 9))
     shard = Shard(older, SCHEMA, committed=True, replay_after=older.flushed_through)
     shard.serve(ShardTarget(manifest=older, loaded=True))
@@ -50,8 +53,8 @@ def test_an_owner_serves_the_manifest_before_its_own_flush() -> None:
     assert shard.view.manifest == older
 
 
-def test_a_read_does_not_wait_for_a_view_where_the_channel_was() -> None:
-    """When all nodes of a cluster start, the first streaming node gets every channel and soon gives some away."""
+def test_reads_waiting_for_view_fail_when_channel_moves() -> None:
+    """At cluster startup, the first streaming node gets every channel and soon loses some."""
 
     async def main(runtime: Runtime) -> None:
         channel = Channel(runtime, "dml_0", cast("Coordinator", None), cast("ChannelNode", None), log_is_shared=True)

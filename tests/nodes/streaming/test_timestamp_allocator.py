@@ -1,4 +1,4 @@
-"""Timestamps of a channel: rising, inside the granted window, whatever the clock does between reserving and drawing."""
+"""Channel timestamps increase and stay inside the granted window, however the clock moves."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ COUNT = 4
 
 
 class _Time:
-    """A clock that is set, and an oracle that grants windows from one that goes another way."""
+    """A settable clock, and an oracle that grants windows from an independent clock."""
 
     def __init__(self) -> None:
         self.ms = 1000
@@ -55,7 +55,7 @@ def test_timestamps_rise_inside_their_window(steps: list[tuple[int, int, int]]) 
     asyncio.run(play())
 
 
-def test_windows_never_go_back_though_the_clock_does() -> None:
+def test_windows_are_monotonic_when_clock_goes_back() -> None:
     async def main(runtime: Runtime) -> None:
         clock = cast("VirtualClock", runtime.clock)
         guard = elected(1)

@@ -1,4 +1,4 @@
-"""Guarded writes share a batch of the log, and never with another write of their keys."""
+"""Conditional writes share WAL batches, but never with another write of the same keys."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NEWER = WriteCondition("value", Comparison.GREATER)
 
 @pytest.fixture
 def batches(monkeypatch: pytest.MonkeyPatch) -> list[list[tuple[list[int], bool]]]:
-    """Of each batch, of each write the keys that it replaces, and whether it is guarded."""
+    """Record, for each write of each batch, the keys it replaces and whether it is conditional."""
     seen: list[list[tuple[list[int], bool]]] = []
     take = Channel._take_batch
 
@@ -46,8 +46,9 @@ def test_writes_of_different_rows_share_a_batch(batches: list[list[tuple[list[in
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_guard_sees_all_earlier_writes_of_its_keys(seed: int, batches: list[list[tuple[list[int], bool]]]) -> None:
-    """Many clients write few rows at once: the greatest version that was written stays, and each version is told to be
-    written or not."""
+    """Many clients write a few rows concurrently: the highest version wins, and each write reports whether
+    it applied.
+    """
 
     async def scenario(world: World) -> None:
         chance, client = random.Random(seed), Client(world)

@@ -1,3 +1,3 @@
-"""Mutants of `tests/nodes` are used here, too."""
+"""Makes the mutants of `tests/nodes` available to the simulator tests."""
 
 from __future__ import annotations

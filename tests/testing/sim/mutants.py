@@ -1,6 +1,7 @@
-"""Rules that keep data (docs/durability.md), each switched off by breaking one component in one way.
+"""Mutants for the simulator: each disables one durability rule by breaking one component.
 
-`MUTANTS` names for each the shape it is tried in and how to make it; the test says within how many seeds it is found.
+`MUTANTS` gives each mutant's deployment shape, its construction, and the number of seeds within which it must be
+detected.
 """
 
 from __future__ import annotations
@@ -42,8 +43,7 @@ from tests.nodes import test_mutants as broken
 
 @dataclass(frozen=True)
 class Mutant:
-    """`seeds`: within how many it must be found. `harder`: what is changed in each seed's plan, so that what the rule
-    is for comes up often."""
+    """A mutant that must be detected within `seeds` seeds. `harder` adjusts each plan to exercise the rule often."""
 
     shape: str
     make: MakeShape
@@ -51,22 +51,22 @@ class Mutant:
     harder: Callable[[Plan], Plan] = lambda plan: plan
 
     def plan(self, seed: int) -> Plan:
-        """What is played with it."""
+        """Return the plan for a seed."""
         return self.harder(plan_of(seed, self.shape))
 
 
 def alone(kind: MakeRoles, seeds: int, harder: Callable[[Plan], Plan] = lambda plan: plan) -> Mutant:
-    """In the standalone server, with such roles."""
+    """Return a mutant of the standalone server."""
     return Mutant("standalone", make_standalone(kind), seeds, harder)
 
 
 def many(kind: MakeRoles, seeds: int, harder: Callable[[Plan], Plan] = lambda plan: plan) -> Mutant:
-    """In a cluster, with such roles."""
+    """Return a mutant of a cluster."""
     return Mutant("cluster", make_cluster(kind), seeds, harder)
 
 
 def with_more(emphasis: str, *kinds: str, roles: Sequence[str]) -> Callable[[Plan], Plan]:
-    """Plans with more of an operation, and with these faults on all machines of some roles most of the time."""
+    """Bias plans towards an operation, with these faults active most of the time on all machines of some roles."""
 
     def harder(plan: Plan) -> Plan:
         more = _everywhere(kinds, roles, [(at_s, 0.7, 0.6) for at_s in (0.3, 1.3, 2.3, 3.3)])
@@ -76,8 +76,10 @@ def with_more(emphasis: str, *kinds: str, roles: Sequence[str]) -> Callable[[Pla
 
 
 def with_little(emphasis: str, kind: str, role: str, *others: str) -> Callable[[Plan], Plan]:
-    """Plans with more of an operation, and with no fault but this one, which lasts and is so weak that work goes on.
-    The plan's own faults stay if they are of a kind in `others`."""
+    """Bias plans towards an operation, with one mild, lasting fault under which work continues.
+
+    The plan's own faults are kept only if their kind is in `others`.
+    """
     faults = _everywhere([kind], [role], [(0.0, LASTS_S, 0.2)])
     return lambda plan: _with(plan, emphasis, (*faults, *(fault for fault in plan.faults if fault.kind in others)))
 
@@ -100,7 +102,7 @@ def _moment(fault: Fault) -> float:
 
 # --- broken components of a cluster ---------------------------------------------------------------------------------
 class Aging(Collector):
-    """Deletes what the newest manifest does not name, whoever may still commit it."""
+    """Deletes files missing from the newest manifest, even if a writer may still commit them."""
 
     async def _collect_shard(self, vchannel: str, placement: Any) -> bool:
         head = await self._manifests.read(vchannel)
@@ -115,14 +117,14 @@ class Aging(Collector):
 
 
 class Hasty(Collector):
-    """Keeps what the newest manifest names, and not what the one before it does."""
+    """Keeps the files of the newest manifest but not those of the previous one."""
 
     async def _named_before(self, pointer: Any) -> set[str]:
         return set()
 
 
 def collectors(kind: type[Collector]) -> type[Roles]:
-    """Roles with such a collector."""
+    """Return roles that use this collector."""
 
     class Collecting(Roles):
         def leader(self, *arguments: Any) -> Leader:
@@ -134,7 +136,7 @@ def collectors(kind: type[Collector]) -> type[Roles]:
 
 
 class Inheriting(Background):
-    """Lets a merged segment keep an index of one that it replaces."""
+    """Lets a merged segment inherit the index of a source segment."""
 
     async def _indexed(self, collection_id: int, vchannel: str, merged: Any) -> Any:
         old = tuple(index for entry in merged.inputs for index in entry.indexes)
@@ -143,7 +145,7 @@ class Inheriting(Background):
 
 
 class Claiming(Background):
-    """Says that a merged segment has the deletes up to its commit, though its indexes were built since it was made."""
+    """Claims that a merged segment reflects deletes up to its commit, including those during its index build."""
 
     async def _replace(self, merge: Any, merged: Any) -> Any:
         state = await self._placement.shard(merge.vchannel)
@@ -155,7 +157,7 @@ class Claiming(Background):
 
 
 def backgrounds(kind: type[Background]) -> type[Roles]:
-    """Roles with such background work."""
+    """Return roles that use this background scheduler."""
 
     class Working(Roles):
         def leader(self, *arguments: Any) -> Leader:
@@ -167,12 +169,12 @@ def backgrounds(kind: type[Background]) -> type[Roles]:
 
 
 def with_indexes(emphasis: str) -> Callable[[Plan], Plan]:
-    """Plans with indexes, and more of an operation."""
+    """Bias plans towards an operation and enable indexes."""
     return lambda plan: indexed(_with(plan, emphasis, plan.faults))
 
 
 class Sinking(Stamps):
-    """Does not stamp above what it has seen."""
+    """Does not allocate timestamps above those it has seen."""
 
     def raise_floor(self, timestamp: int) -> None:
         return
@@ -193,7 +195,7 @@ class SinkingNode(StreamingNode):
 
 
 class Heedless:
-    """A store that says "stored" of a slot of the log whose name is taken: no fence stops a writer."""
+    """A store that reports success when a WAL slot already exists, so fencing never stops a writer."""
 
     def __init__(self, store: Any) -> None:
         self._store = store
@@ -217,14 +219,14 @@ class UnfencedRoles(Roles):
 
 
 class OwnWord(Evidence):
-    """Asks nobody."""
+    """Skips the term check."""
 
     async def begun_after_now(self, term: int) -> None:
         return
 
 
 class Trusting(StreamingNode):
-    """Takes its own word for being the owner, or for having read to the end of the log."""
+    """Assumes, without checking, that it is the owner or has read to the end of the WAL."""
 
     def _new_channel(self, pchannel: str) -> Any:
         owned = super()._new_channel(pchannel)
@@ -240,7 +242,7 @@ class CarelessRecovery(ChannelRecovery):
 
 
 class Careless(StreamingNode):
-    """Its shards know of no conflict."""
+    """Its shards never detect a write conflict."""
 
     recovery_kind = CarelessRecovery
 
@@ -251,7 +253,7 @@ class Careless(StreamingNode):
 
 
 class Uncutting(Channel):
-    """Takes all that waits into one batch, whichever rows it guards."""
+    """Batches all waiting writes, even conflicting conditional ones."""
 
     def _take_batch(self) -> list[Any]:
         batch = list(self._queue)
@@ -261,7 +263,7 @@ class Uncutting(Channel):
 
 
 class Joining(StreamingNode):
-    """With such channels."""
+    """Uses `Uncutting` channels."""
 
     def _new_channel(self, pchannel: str) -> Any:
         owned = super()._new_channel(pchannel)
@@ -270,7 +272,7 @@ class Joining(StreamingNode):
 
 
 class Confident:
-    """A way to the catalog that takes an unknown outcome for none."""
+    """A meta store that treats an unknown outcome as a failure."""
 
     def __init__(self, meta: Any) -> None:
         self._meta = meta
@@ -286,8 +288,7 @@ class Confident:
 
 
 class Unconditional(Flusher):
-    """Commits whatever has been flushed since it began, and again when it is not sure: its precondition would refuse
-    the second time."""
+    """Commits without its precondition, ignoring flushes since it began, and commits again after an unknown outcome."""
 
     async def _commit(self, shard: Any, guard: Any, edit: Any, right: Any, after: Any) -> Any:
         began = shard.manifest.flushed_through
@@ -304,7 +305,7 @@ class Unconditional(Flusher):
 
 
 class Unconditioned(StreamingNode):
-    """Flushes so."""
+    """Flushes with `Unconditional`."""
 
     def connect(self, *arguments: Any) -> None:
         super().connect(*arguments)
@@ -314,14 +315,14 @@ class Unconditioned(StreamingNode):
 
 
 class Disowned(Flusher):
-    """Commits whoever owns the channel now."""
+    """Commits without checking that it still owns the channel."""
 
     async def _commit(self, shard: Any, guard: Any, edit: Any, right: Any, after: Any) -> Any:
         return await super()._commit(shard, ALWAYS, edit, right, after)
 
 
 class Unowned(StreamingNode):
-    """Flushes so."""
+    """Flushes with `Disowned`."""
 
     def connect(self, *arguments: Any) -> None:
         super().connect(*arguments)
@@ -329,14 +330,14 @@ class Unowned(StreamingNode):
 
 
 class Uncut(Shard):
-    """Keeps growing rows whatever a manifest holds."""
+    """Keeps growing rows that a manifest already holds."""
 
     def _cut(self, manifest: Any) -> None:
         return
 
 
 class ReplayingRecovery(ChannelRecovery):
-    """Takes in again what its shards' manifests hold."""
+    """Replays records that its shards' manifests already hold."""
 
     async def load_shards(self, channel: Any) -> None:
         await super().load_shards(channel)
@@ -355,7 +356,7 @@ ALWAYS = absent("no such key")
 
 
 class UnguardedRoles(Roles):
-    """With a coordinator that goes on when another was elected."""
+    """Roles whose coordinator keeps working after another is elected."""
 
     def leader(self, *arguments: Any) -> Leader:
         leader: Any = super().leader(*arguments)
@@ -366,7 +367,7 @@ class UnguardedRoles(Roles):
 
 
 class Resending(Routes):
-    """Takes a lost reply for a write that was not done, and sends it again until one is answered."""
+    """Treats a lost reply as a failed write and resends it until it gets a reply."""
 
     async def _send_one(self, shard: Any, write: Any) -> WriteReply | ElanusError:
         outcome = await super()._send_one(shard, write)
@@ -382,14 +383,14 @@ class ResendingRoles(Roles):
 
 # --- broken clients of etcd -----------------------------------------------------------------------------------------
 class Believing(EtcdMetaStore):
-    """Takes "no space" for a refusal."""
+    """Treats "no space" as a definite failure."""
 
     async def _read_back(self, receipt: Any, name: bytes, refusal: Any, *, silent: bool) -> Any:
         raise refusal
 
 
 class Signed(EtcdMetaStore):
-    """Sends a transaction again without a look at its receipt."""
+    """Resends a transaction without checking its receipt."""
 
     def _judge(self, receipt: Any, name: bytes, answer: Any, *, silent: bool) -> Any:
         receipt.revision = answer.revision if answer.succeeded or not answer.read else answer.read[0].mod_revision
@@ -397,7 +398,7 @@ class Signed(EtcdMetaStore):
 
 
 class Local(EtcdMetaStore):
-    """Confirms by a transaction that reads nothing."""
+    """Confirms with a transaction that reads nothing."""
 
     async def _confirm(self, compares: list[bytes]) -> Any:
         reply = decode_transaction(self._space, await self._client.read(TXN, transaction(compares, ()), 5.0))
@@ -405,14 +406,14 @@ class Local(EtcdMetaStore):
 
 
 class Loyal(Client):
-    """Keeps the token of an etcd that has ended."""
+    """Keeps the auth token of an etcd that has restarted."""
 
     def distrust(self, way: Way) -> None:
         return
 
 
 class LoyalStore(EtcdMetaStore):
-    """With such a client."""
+    """Uses the `Loyal` client."""
 
     async def grant(self, ttl_s: float) -> int:
         self._client.__class__ = Loyal
@@ -420,7 +421,7 @@ class LoyalStore(EtcdMetaStore):
 
 
 def stores(kind: type[EtcdMetaStore]) -> type[Roles]:
-    """Roles whose metadata store is such a client of etcd."""
+    """Return roles that use this etcd client as their meta store."""
 
     class Storing(Roles):
         def __init__(self, context: ProcessContext) -> None:

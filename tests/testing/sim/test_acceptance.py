@@ -1,4 +1,4 @@
-"""A cluster whose log is on a hostile broker notices when its owners or readers go by less than the acceptance rule."""
+"""On a faulty broker, the simulator detects owners or readers that apply only part of the acceptance rule."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SEEDS = 8
 
 
 def with_copies(seed: int) -> Plan:
-    """The plan of the seed, and messages that are sent twice all the time."""
+    """Return the seed's plan with constant message duplication."""
     plan = plan_cluster(seed)
     assert plan.log_on_broker
     copies = [Fault("broker_copies", host, 0.0, LASTS_S, 0.3) for host in BROKER_KINDS]
@@ -32,7 +32,7 @@ def with_copies(seed: int) -> Plan:
 
 
 def found(name: str) -> str:
-    """What the first seed that notices says, or nothing."""
+    """Return the failure of the first seed that detects the mutant, or ''."""
     for number in range(1, SEEDS + 1):
         with SWITCHED_OFF[name]():
             outcome = play(with_copies(number * BROKER_EVERY))
@@ -43,17 +43,17 @@ def found(name: str) -> str:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("name", SWITCHED_OFF)
-def test_a_part_of_the_rule_switched_off_is_found(name: str) -> None:
+def test_disabling_any_part_of_the_rule_is_detected(name: str) -> None:
     said = found(name)
     assert said, f"{name} was not found in {SEEDS} seeds"
     print(f"\n{name}: {said[:140]}")
 
 
 @pytest.mark.slow
-def test_the_rule_itself_holds() -> None:
+def test_complete_rule_passes() -> None:
     assert not play(with_copies(BROKER_EVERY)).failure
 
 
-def test_the_manual_names_what_is_switched_off() -> None:
+def test_docs_list_every_acceptance_mutant() -> None:
     page = (Path(__file__).parents[3] / "docs/concepts/safety-rules.md").read_text()
     assert [name for name in SWITCHED_OFF if f"`{name}`" not in page] == []

@@ -10,7 +10,7 @@ from elanus.testing.sim.run import play
 
 
 @pytest.mark.slow
-def test_without_faults_everything_is_answered() -> None:
+def test_without_faults_no_outcome_is_unknown() -> None:
     outcome = play(msgspec.structs.replace(plan_cluster(1), faults=()))
     assert not outcome.failure, outcome.failure
     assert outcome.score.unknown == 0

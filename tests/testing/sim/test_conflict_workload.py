@@ -1,4 +1,4 @@
-"""Clients who write the same rows on condition, in a cluster under faults: every answer is explained by one order."""
+"""Conflicting conditional writes in a cluster under faults are linearizable."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from elanus.testing.sim.run import play
     ],
     ids=["one", "more", "many"],
 )
-def test_who_is_told_to_have_written_has(seeds: range) -> None:
+def test_acknowledged_conditional_writes_are_applied(seeds: range) -> None:
     raised = 0
     for seed in seeds:
         outcome = play(plan_of(seed, "rivals"))

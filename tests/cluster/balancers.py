@@ -1,4 +1,4 @@
-"""Balancers in front of several servers: a plain TCP one, as a NodePort or LVS is, and real nginx."""
+"""Load balancers for tests: a plain TCP one, like a NodePort or LVS, and real nginx."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SAMPLE = HERE.parents[1] / "deploy" / "nginx.conf"
 
 
 class TcpBalancer:
-    """Gives each new connection to the next of its servers, and knows nothing of what passes."""
+    """A round-robin TCP balancer that does not inspect traffic."""
 
     def __init__(self, ports: list[int]) -> None:
         self.ports = ports
@@ -41,7 +41,7 @@ class TcpBalancer:
                 near.close()
 
     def close(self) -> None:
-        """Take no more connections."""
+        """Stop accepting connections."""
         self._listener.close()
 
 
@@ -55,7 +55,7 @@ def _pump(source: socket.socket, target: socket.socket) -> None:
 
 
 def find_nginx() -> str:
-    """Path of nginx; skips the test when there is none."""
+    """Return the path of nginx, or skip the test."""
     found = shutil.which("nginx") or ("/usr/sbin/nginx" if Path("/usr/sbin/nginx").exists() else "")
     if not found:
         lacking("needs nginx: apt-get install nginx-light")
@@ -65,8 +65,10 @@ def find_nginx() -> str:
 def nginx_configuration(
     upstreams: list[str], port: int, rest_port: int, folder: Path, certificate: Path | None = None
 ) -> str:
-    """The sample configuration that we ship, with its upstreams, port and paths replaced by those of a test. With a
-    certificate (`tls.crt` and `tls.key` in that folder), its lines for TLS."""
+    """Return the shipped sample configuration with the test's upstreams, port and paths.
+
+    The TLS lines are enabled if `certificate` names a directory with `tls.crt` and `tls.key`.
+    """
     text = SAMPLE.read_text()
     if certificate is not None:
         text = text.replace("listen 19530 http2;\n", "\n").replace("listen 19580;\n", "\n")
@@ -85,7 +87,7 @@ def nginx_configuration(
 
 @contextmanager
 def nginx(upstreams: list[str], folder: Path, certificate: Path | None = None, rest_port: int = 0) -> Iterator[Service]:
-    """nginx on a free port (and one for REST without TLS), with the shipped sample configuration."""
+    """Run nginx with the shipped sample configuration on a free port, plus one for plaintext REST."""
     folder.mkdir(parents=True, exist_ok=True)
     port = free_port()
     path = folder / "nginx.conf"
@@ -100,7 +102,7 @@ def nginx(upstreams: list[str], folder: Path, certificate: Path | None = None, r
 
 
 def self_signed(folder: Path) -> Path:
-    """`tls.crt`, for localhost, and `tls.key`, in this folder; by openssl."""
+    """Create a self-signed `tls.crt` for localhost and its `tls.key` in this directory."""
     if shutil.which("openssl") is None:
         lacking("needs openssl")
     words = [

@@ -1,4 +1,4 @@
-"""A real cluster on this machine: every role a process, each on a host of its own, behind nginx."""
+"""A real cluster on one machine: each role is a process in its own network namespace, behind nginx."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ CLIENT_PORT = 19530
 PEER_PORT = 19531
 COUNTS = {"coordinator": 2, "streaming": 2, "query": 2, "data": 2, "proxy": 2}
 
-# Small sizes, so that flushes, index builds, merges and moves go on all the time.
+# Small sizes keep flushes, index builds, merges and moves running continuously.
 BUSY = {
     "segment.flush_bytes_max": "65536",
     "segment.segment_bytes_max": "1048576",
@@ -44,7 +44,7 @@ BUSY = {
 
 
 class RoleProcess:
-    """One `elanus run`, started as often as a test likes."""
+    """A restartable `elanus run` process."""
 
     def __init__(self, name: str, command: list[str], environment: Mapping[str, str], log: Path) -> None:
         self.name = name
@@ -58,7 +58,7 @@ class RoleProcess:
         self.heard = 0
 
     def start(self) -> None:
-        """Start it; `wait_ready` waits."""
+        """Start the process without waiting for it."""
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(
                 self._command,
@@ -70,7 +70,7 @@ class RoleProcess:
             )
 
     def wait_ready(self) -> None:
-        """Until it has said where it is; its node id is then known."""
+        """Wait until the process has printed its address and node id."""
         assert self.process is not None and self.process.stdout is not None
         line = self.process.stdout.readline()
         assert f" {self.role} " in line, f"{self.name} said {line!r}; {self.said()[-2000:]}"
@@ -79,11 +79,11 @@ class RoleProcess:
 
     @property
     def is_alive(self) -> bool:
-        """Whether it runs."""
+        """Whether the process is running."""
         return self.process is not None and self.process.poll() is None
 
     def said(self) -> str:
-        """What it and its predecessors wrote to standard error."""
+        """Return the standard error output of all incarnations."""
         return self._log.read_text(errors="replace") if self._log.exists() else ""
 
     def signal(self, number: int) -> None:
@@ -92,7 +92,7 @@ class RoleProcess:
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and wait."""
+        """Send SIGKILL and wait."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
@@ -100,13 +100,13 @@ class RoleProcess:
                 self.process.stdout.close()
 
     def stop(self) -> int:
-        """SIGTERM, and the exit code."""
+        """Send SIGTERM and return the exit code."""
         assert self.process is not None
         self.process.terminate()
         return self.process.wait(STOP_S_MAX)
 
     def restart(self) -> None:
-        """Start again, and wait."""
+        """Restart the process and wait until it is ready."""
         self.kill()
         self.start()
         self.wait_ready()
@@ -130,12 +130,12 @@ class Cluster:
 
     @property
     def uri(self) -> str:
-        """For MilvusClient: nginx in front of the proxies."""
+        """The URI for `MilvusClient`: nginx in front of the proxies."""
         assert self.balancer is not None
         return f"http://127.0.0.1:{self.balancer.port}"
 
     def add(self, name: str, **settings: str) -> RoleProcess:
-        """A further process, on a further host; not yet started."""
+        """Add a process on a new host, without starting it."""
         address = self.hosts.add(name)
         cache = self.folder / "cache" / name
         cache.mkdir(parents=True)
@@ -151,22 +151,22 @@ class Cluster:
         return made
 
     def of(self, role: str) -> list[RoleProcess]:
-        """The processes of a role."""
+        """Return the processes of a role."""
         return [process for process in self.processes.values() if process.role == role]
 
     def status(self) -> Any:
-        """`elanus status --json`."""
+        """Return the output of `elanus status --json`."""
         words = ["status", "--json", "--meta", f"etcd://127.0.0.1:{self.etcd.port}/{self.meta_url.rpartition('/')[2]}"]
         done = elanus(*words)
         assert done.returncode == 0, done.stderr
         return msgspec.json.decode(done.stdout)
 
     def active_coordinator(self) -> RoleProcess:
-        """The one that leads."""
+        """Return the leading coordinator."""
         return self._named(next(node["record"]["node_id"] for node in self.status()["nodes"] if node["leads"]))
 
     def owners(self) -> dict[str, RoleProcess]:
-        """Owner by pchannel, of those whose owner is known here."""
+        """Return the owner of each pchannel, where it is one of these processes."""
         known = {process.node_id: process for process in self.processes.values()}
         channels = self.status()["channels"]
         return {one["name"]: known[one["owner"]] for one in channels if one.get("owner", 0) in known}
@@ -184,7 +184,7 @@ class Cluster:
             process.wait_ready()
 
     def faults(self) -> list[str]:
-        """Failures that no process may have, since the last time: what nobody foresaw."""
+        """Return the unexpected failures logged since the last call."""
         found = []
         for process in self.processes.values():
             said = process.said()
@@ -196,7 +196,7 @@ class Cluster:
 
 @contextmanager
 def real_cluster(folder: Path, make_store: Callable[[Path], Service], bucket: str) -> Iterator[Cluster]:
-    """Two of each role behind nginx, on etcd and an S3-compatible store; everything is ended afterwards."""
+    """Run two processes of each role behind nginx, on etcd and an S3-compatible store."""
     with ExitStack() as stack:
         etcd = start_etcd(folder, "--unsafe-no-fsync")
         stack.callback(etcd.kill)
@@ -237,7 +237,7 @@ def start_store(folder: Path) -> Service:
 
 
 def wait_serving(uri: str) -> None:
-    """Until a definition goes through."""
+    """Wait until a DDL operation succeeds."""
     end_s = time.monotonic() + READY_S_MAX
     while True:
         client = None
@@ -254,7 +254,7 @@ def wait_serving(uri: str) -> None:
 
 
 def stop_for(process: RoleProcess, seconds: float) -> None:
-    """SIGSTOP, and SIGCONT after a while."""
+    """Pause the process with SIGSTOP for `seconds`."""
     process.signal(signal.SIGSTOP)
     time.sleep(seconds)
     process.signal(signal.SIGCONT)

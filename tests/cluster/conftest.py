@@ -1,4 +1,4 @@
-"""The SDK keeps quiet about servers that are killed."""
+"""Silences the SDK's logging about killed servers."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Hosts of a cluster as network namespaces on a bridge, so that the way between any two can be cut for real.
+"""Cluster hosts as network namespaces on a bridge, for real network partitions.
 
-Needs root, `ip` and `nft`. Services on the loopback interface are reached at the address of the bridge: packets to
-a published port are sent on to 127.0.0.1. A cut drops packets in both directions without a word, at one host.
+Needs root, `ip` and `nft`. Hosts reach loopback services at the bridge's address: packets to a published port are
+forwarded to 127.0.0.1. A cut silently drops packets in both directions at one host.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ _NUMBERS = itertools.count(1)
 
 
 def run(*words: str) -> None:
-    """Run a command; its complaint is the test's."""
+    """Run a command, failing the test with its error output."""
     done = subprocess.run(words, capture_output=True, text=True)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
 
 
 def lacking(reason: str) -> NoReturn:
-    """Skip the test, visibly; where CI may install what it wants, that is a failure."""
+    """Skip the test, or fail it in CI, which can install what is missing."""
     pytest.fail(reason) if os.environ.get("CI") and os.geteuid() == 0 else pytest.skip(reason)
 
 
@@ -39,7 +39,7 @@ def need_hosts() -> None:
 
 
 class Hosts:
-    """A bridge with hosts on it. `address` of the machine itself is `gateway`."""
+    """A bridge with hosts on it. `gateway` is the address of the machine itself."""
 
     def __init__(self) -> None:
         self._id = f"{os.getpid() % 10000}x{next(_NUMBERS)}"
@@ -56,13 +56,13 @@ class Hosts:
         run("nft", "add", "chain", "ip", self._table, "in", "{ type nat hook prerouting priority -100; }")
 
     def publish(self, port: int) -> str:
-        """Let hosts reach a port of 127.0.0.1; the address that they use."""
+        """Expose a port of 127.0.0.1 to the hosts and return the address they should use."""
         rule = f"iifname {self._bridge} tcp dport {port} dnat to 127.0.0.1:{port}"
         run("nft", "add", "rule", "ip", self._table, "in", *rule.split())
         return f"{self.gateway}:{port}"
 
     def add(self, name: str) -> str:
-        """A host; its address."""
+        """Add a host and return its address."""
         number = len(self._hosts) + 2
         space, address = self._space(name), f"{self._net}.{number}"
         near, far = f"v{self._id}-{number}", f"w{self._id}-{number}"
@@ -83,15 +83,15 @@ class Hosts:
         return address
 
     def address(self, name: str) -> str:
-        """Of a host."""
+        """Return a host's address."""
         return self._hosts[name]
 
     def prefix(self, name: str) -> list[str]:
-        """What stands before a command that is to run on the host."""
+        """Return the prefix that runs a command on the host."""
         return ["ip", "netns", "exec", self._space(name)]
 
     def cut(self, name: str, other: str) -> None:
-        """Let nothing pass between the host and another one, or `ADDRESS:PORT`."""
+        """Drop all traffic between the host and another host or `ADDRESS:PORT`."""
         address, _, port = self._hosts.get(other, other).partition(":")
         ports = (["tcp", "sport", port], ["tcp", "dport", port]) if port else ([], [])
         run(*self._nft(name), "add", "rule", "ip", "cut", "in", "ip", "saddr", address, *ports[0], "drop")
@@ -108,7 +108,7 @@ class Hosts:
         return [*self.prefix(name), "nft"]
 
     def close(self) -> None:
-        """Remove everything; processes on the hosts have ended."""
+        """Remove all hosts and the bridge. Their processes must have exited."""
         for name in self._hosts:
             run("ip", "netns", "del", self._space(name))
         run("nft", "delete", "table", "ip", self._table)

@@ -25,7 +25,7 @@ class Up:
         self.log = folder / "up.log"
         self.folder = folder / "cluster"
         command = [sys.executable, "-m", "elanus", "up", "--folder", str(self.folder), "--port", "0"]
-        command += [] if "--processes" in flags else ["--processes", "1"]  # However many cores there are.
+        command += [] if "--processes" in flags else ["--processes", "1"]  # regardless of the core count
         with self.log.open("wb") as log:
             self.process = subprocess.Popen([*command, *flags], stdout=log, stderr=log)
         if ready:
@@ -38,7 +38,7 @@ class Up:
         self.wait_until(lambda said: all(f"{name}: Elanus" in said for name in names))
 
     def wait_until(self, holds: Callable[[str], bool]) -> None:
-        """By what it says. One that takes too long is killed: nobody else may know of it yet."""
+        """Wait until the output satisfies `holds`. On timeout, kill the process, which no fixture may own yet."""
         end_s = time.monotonic() + READY_S_MAX
         while not holds(self.said()):
             if self.process.poll() is not None or time.monotonic() > end_s:
@@ -50,7 +50,7 @@ class Up:
         return self.log.read_text()
 
     def address(self, proxy: str = "proxy 1") -> str:
-        """Where Milvus clients reach it."""
+        """Return the proxy's client address."""
         return self._told(rf"{proxy}: .* on ([\d.:]+)")
 
     @property

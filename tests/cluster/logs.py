@@ -29,22 +29,22 @@ from tests.support.services import Broker, free_port
 
 KAFKA_BROKERS = 3
 REPLACED_S = 6.0
-"""A broker of Kafka that hangs for so long no longer leads."""
+"""A Kafka broker that is paused this long loses its leadership."""
 SEEN_S_MAX = 60.0
 
 
 @dataclass
 class ClusterLog:
-    """Without brokers it is on the objects."""
+    """A cluster's WAL: on brokers, or on the object store if there are none."""
 
     url: str = "store://"
     environment: dict[str, str] = field(default_factory=dict)
     brokers: list[Broker] = field(default_factory=list)
     addresses: list[str] = field(default_factory=list)
-    """Of the brokers, HOST:PORT."""
+    """The brokers' addresses, as HOST:PORT."""
 
     def stop_for(self, seconds: float) -> None:
-        """All brokers hang."""
+        """Pause all brokers."""
         for broker in self.brokers:
             broker.pause()
         time.sleep(seconds)
@@ -52,14 +52,14 @@ class ClusterLog:
             broker.resume()
 
     def restart(self) -> None:
-        """All brokers are killed, and start again; they need one another for it."""
+        """Kill all brokers and restart them together, since they need each other to start."""
         for broker in self.brokers:
             broker.kill()
         with ThreadPoolExecutor() as pool:
             list(pool.map(Broker.start_again, self.brokers))
 
     def move_leaders(self) -> None:
-        """Every topic is served by another broker, or by the same one anew where there is only one."""
+        """Move every topic to another broker, or reload it if there is only one."""
         if len(self.brokers) == 1:
             url = f"{self.environment['PULSAR_WEB_SERVICE_URL']}/admin/v2/namespaces/public/default/unload"
             direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -72,7 +72,7 @@ class ClusterLog:
             time.sleep(REPLACED_S)
 
     def connect(self, runtime: Runtime) -> Topics:
-        """A client of the brokers."""
+        """Return a client of the brokers."""
         if self.url.startswith("kafka:"):
             return KafkaBroker(runtime, KafkaLocation(servers=",".join(self.addresses), prefix="log"))
         properties = {"webServiceUrl": self.environment["PULSAR_WEB_SERVICE_URL"]}
@@ -81,7 +81,7 @@ class ClusterLog:
 
 @contextmanager
 def cluster_log(folder: Path, address: str) -> Iterator[ClusterLog]:
-    """The log that is asked for; its brokers listen on `address`, and are ended afterwards."""
+    """Run the configured WAL backend, with its brokers listening on `address`."""
     kind = os.environ.get("TEST_LOG", "")
     if not kind:
         yield ClusterLog()
@@ -107,8 +107,10 @@ def cluster_log(folder: Path, address: str) -> Iterator[ClusterLog]:
 
 
 def see_late_write(log: ClusterLog, pchannels: Iterable[str], wake: Callable[[], None]) -> None:
-    """Call `wake`, and wait until a topic gets a write of an owner that was replaced before. The topics are read from
-    before that, as the log is soon truncated."""
+    """Call `wake` and wait until a fenced owner's write reaches a topic.
+
+    Reading starts before the call because the WAL is truncated soon.
+    """
     late = asyncio.Event()
 
     async def watch(broker: Topics, pchannel: str) -> None:

@@ -1,4 +1,4 @@
-"""Behind a balancer every server gets its share, a restarted one too, and no client's call fails for it."""
+"""Behind a load balancer, every server gets traffic, even after a restart, and no client call fails."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NO_LIMIT = ("grpc.max_send_message_length", -1)
 
 
 class Crowd:
-    """Clients that ask all the time; `failures` are calls that raised."""
+    """Clients that call continuously; `failures` holds the calls that raised."""
 
     def __init__(self, port: int) -> None:
         self.failures: list[str] = []
@@ -52,7 +52,7 @@ class Crowd:
 
 
 def answered_during(servers: list[Serving], seconds: float) -> list[int]:
-    """Calls that each server answers meanwhile."""
+    """Return the number of calls that each server handles in `seconds`."""
     before = [len(server.observed) for server in servers]
     time.sleep(seconds)
     return [len(server.observed) - count for server, count in zip(servers, before, strict=True)]
@@ -97,7 +97,7 @@ def test_nginx_spreads_requests_and_survives_a_server_that_leaves(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_nginx_carries_tls_and_leaves_the_size_of_a_request_to_the_server(tmp_path: Path) -> None:
+def test_nginx_serves_tls_and_leaves_request_size_limit_to_server(tmp_path: Path) -> None:
     certificate = self_signed(tmp_path)
     with serving() as one, nginx([f"127.0.0.1:{one.port}"], tmp_path / "nginx", certificate=tmp_path) as balancer:
         uri = f"https://localhost:{balancer.port}"
@@ -135,7 +135,7 @@ def test_nginx_keeps_the_connections_of_grpc_and_rest_apart(tmp_path: Path) -> N
 
 
 def listed(connection: http.client.HTTPConnection) -> object:
-    """The collections that the REST API tells of."""
+    """Return the collections listed by the REST API."""
     connection.request("POST", "/v2/vectordb/collections/list", b"{}")
     answer = json.loads(connection.getresponse().read())
     connection.close()
@@ -143,7 +143,7 @@ def listed(connection: http.client.HTTPConnection) -> object:
 
 
 def refusal(channel: grpc.Channel, size: int) -> str:
-    """What becomes of a request of `size` bytes that nobody can read."""
+    """Send an unparsable request of `size` bytes and return the error."""
     call = channel.unary_unary("/milvus.proto.milvus.MilvusService/Insert")
     with pytest.raises(grpc.RpcError) as caught:
         call(b"\xff" * size, timeout=60)

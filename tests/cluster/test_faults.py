@@ -1,9 +1,9 @@
-"""A real cluster loses its processes, its services and the ways between them, under a load that checks every answer.
+"""Process, service and network faults in a real cluster, under a workload that checks every result.
 
-Nothing acknowledged is lost, doubled or revived; no Strong read is stale; and after each fault the cluster serves
-again by itself. What each fault cost the clients (the longest time without a success) is printed at the end.
+No acknowledged write is lost, duplicated or resurrected, no Strong read is stale, and the cluster recovers by itself.
+The longest client outage of each fault is printed at the end.
 
-The faults of one cluster are one test each, in the order below; a later one meets the store that the earlier ones left.
+Each fault is one test. They run in order on one cluster, so later tests see the data that earlier ones left.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ Inject = Callable[[Cluster], None]
 
 
 class Trial:
-    """One cluster with its load, and what each fault cost."""
+    """One cluster with its workload, and the outage that each fault caused."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -50,8 +50,10 @@ class Trial:
         self.costs: list[str] = []
 
     def round(self, name: str, inject: Inject, **goals: float) -> dict[str, float]:
-        """Inject under load, wait until all is well, check everything; the longest time without a success by probe,
-        printed beside the goal (seconds) of those that have one."""
+        """Inject a fault under load, wait for recovery and check all data.
+
+        Return each probe's longest outage, which is printed next to its goal in seconds, if any.
+        """
         self.load.start()
         try:
             self.load.wait_well(WELL_S_MAX)
@@ -88,11 +90,11 @@ def trial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
 
 # --- processes that die ---------------------------------------------------------------------------------------------
 def owner(cluster: Cluster) -> RoleProcess:
-    """An owner of some channel."""
+    """Return the owner of any channel."""
     return next(iter(cluster.owners().values()))
 
 
-def test_nothing_happens(trial: Trial) -> None:
+def test_baseline_without_faults(trial: Trial) -> None:
     outages = trial.round("nothing", lambda cluster: None)
     assert max(outages.values()) < 5.0, outages
 
@@ -126,7 +128,7 @@ def test_query_node_is_killed_with_two_replicas(trial: Trial) -> None:
     assert after == before, outages
 
 
-def test_every_process_tells_of_itself(trial: Trial) -> None:
+def test_every_process_serves_health_and_metrics(trial: Trial) -> None:
     """/livez, /healthz and /metrics answer on every process."""
     for process in trial.cluster.processes.values():
         base = f"http://{trial.cluster.hosts.address(process.name)}:9091"
@@ -143,7 +145,7 @@ def test_active_coordinator_is_killed(trial: Trial) -> None:
 
 @pytest.mark.soak
 def test_both_coordinators_are_killed(trial: Trial) -> None:
-    """Reads go on at every level without any coordinator."""
+    """Reads continue at every consistency level without a coordinator."""
 
     def inject(cluster: Cluster) -> None:
         for process in cluster.of("coordinator"):
@@ -175,11 +177,11 @@ def test_processes_are_killed_at_random(trial: Trial) -> None:
     trial.round("six killed at random", inject)
 
 
-# --- processes that leave -------------------------------------------------------------------------------------------
+# --- graceful shutdown ---
 @pytest.mark.parametrize("role", ["proxy", "query", "streaming", "coordinator"])
 @pytest.mark.sampled(1)
 def test_process_leaves_and_comes_back(trial: Trial, role: str) -> None:
-    """SIGTERM: what it holds is handed over."""
+    """On SIGTERM, a process hands over its work."""
 
     def inject(cluster: Cluster) -> None:
         process = cluster.active_coordinator() if role == "coordinator" else cluster.of(role)[0]
@@ -189,7 +191,7 @@ def test_process_leaves_and_comes_back(trial: Trial, role: str) -> None:
 
 
 # --- zombies --------------------------------------------------------------------------------------------------------
-def test_owner_wakes_after_its_successor_serves(trial: Trial) -> None:
+def test_paused_owner_resumes_after_failover(trial: Trial) -> None:
     def inject(cluster: Cluster) -> None:
         stop_for(owner(cluster), LEASE_S + 5.0)
 
@@ -197,18 +199,18 @@ def test_owner_wakes_after_its_successor_serves(trial: Trial) -> None:
 
 
 @pytest.mark.soak
-def test_coordinator_wakes_after_its_successor_leads(trial: Trial) -> None:
+def test_paused_coordinator_resumes_after_failover(trial: Trial) -> None:
     trial.round("coordinator stopped", lambda cluster: stop_for(cluster.active_coordinator(), LEASE_S + 3.0))
 
 
 @pytest.mark.soak
-def test_query_node_wakes(trial: Trial) -> None:
+def test_paused_query_node_resumes(trial: Trial) -> None:
     trial.round("query node stopped", lambda cluster: stop_for(cluster.of("query")[0], LEASE_S + 3.0))
 
 
 # --- services -------------------------------------------------------------------------------------------------------
 @pytest.mark.soak
-def test_etcd_stops(trial: Trial) -> None:
+def test_etcd_is_paused(trial: Trial) -> None:
     def inject(cluster: Cluster) -> None:
         cluster.etcd.pause()
         time.sleep(OUTAGE_S)
@@ -228,7 +230,7 @@ def test_etcd_is_killed(trial: Trial) -> None:
 
 
 @pytest.mark.soak
-def test_store_stops(trial: Trial) -> None:
+def test_object_store_is_paused(trial: Trial) -> None:
     def inject(cluster: Cluster) -> None:
         cluster.store.pause()
         time.sleep(OUTAGE_S)
@@ -237,10 +239,10 @@ def test_store_stops(trial: Trial) -> None:
     trial.round("object store stopped for three leases", inject)
 
 
-# --- the log, where it is on brokers --------------------------------------------------------------------------------
+# --- WAL brokers ---
 @on_brokers
-def test_a_deposed_owner_writes_in_vain(trial: Trial) -> None:
-    """What it had sent when it froze reaches the log behind its successor's opening, and counts for nobody."""
+def test_late_writes_of_fenced_owner_are_ignored(trial: Trial) -> None:
+    """Writes sent before the pause arrive after the successor has opened the WAL, and no reader accepts them."""
 
     def inject(cluster: Cluster) -> None:
         victim, pchannels = owner(cluster), list(cluster.owners())
@@ -260,24 +262,24 @@ def test_a_deposed_owner_writes_in_vain(trial: Trial) -> None:
 
 
 @on_brokers
-def test_the_log_is_killed_amid_writes(trial: Trial) -> None:
+def test_brokers_are_killed_during_writes(trial: Trial) -> None:
     trial.round("brokers killed", lambda cluster: cluster.log.restart())
 
 
 @on_brokers
-def test_the_log_stops(trial: Trial) -> None:
+def test_brokers_are_paused(trial: Trial) -> None:
     trial.round("brokers stopped for three leases", lambda cluster: cluster.log.stop_for(OUTAGE_S))
 
 
 @on_brokers
-def test_the_log_moves(trial: Trial) -> None:
+def test_topics_move_to_other_brokers(trial: Trial) -> None:
     trial.round("topics served by other brokers", lambda cluster: cluster.log.move_leaders())
 
 
 @pytest.mark.soak
 @on_brokers
-def test_a_large_insert_survives_its_owner(trial: Trial) -> None:
-    """It is more than a message may hold, so the log has it in parts."""
+def test_large_insert_survives_owner_crash(trial: Trial) -> None:
+    """The insert exceeds the broker's message size, so the WAL stores it in chunks."""
     client = MilvusClient(trial.cluster.uri, timeout=60)
     client.create_collection("large", LARGE_DIM, consistency_level="Strong")
     vectors = np.random.default_rng(SEED).random((LARGE_ROWS, LARGE_DIM), np.float32)
@@ -291,7 +293,7 @@ def test_a_large_insert_survives_its_owner(trial: Trial) -> None:
     client.close()
 
 
-# --- ways that are cut ----------------------------------------------------------------------------------------------
+# --- network partitions ---
 def cut_for(cluster: Cluster, name: str, others: list[str], seconds: float = OUTAGE_S) -> None:
     """Cut a host off from others for a while."""
     for other in others:
@@ -324,7 +326,7 @@ def test_owner_is_cut_from_the_store(trial: Trial) -> None:
 
 @pytest.mark.soak
 def test_channel_moves_from_an_owner_cut_from_the_coordinator_only(trial: Trial) -> None:
-    """Its lease lives on, it answers reads, and it must not answer a Strong one with what its successor has changed."""
+    """The old owner keeps its lease and serves reads, but must not serve a stale Strong read."""
 
     def inject(cluster: Cluster) -> None:
         victim = owner(cluster)
@@ -341,8 +343,8 @@ def test_channel_moves_from_an_owner_cut_from_the_coordinator_only(trial: Trial)
 
 
 # --- caches ---------------------------------------------------------------------------------------------------------
-def test_every_worker_loses_its_folder(trial: Trial) -> None:
-    """Each worker in turn is killed and starts with an empty cache folder."""
+def test_every_worker_loses_its_cache_directory(trial: Trial) -> None:
+    """Each worker in turn is killed and restarts with an empty cache directory."""
 
     def inject(cluster: Cluster) -> None:
         for role in ("streaming", "query", "data"):

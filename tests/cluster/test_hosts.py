@@ -1,4 +1,4 @@
-"""The hosts reach one another and what is published, until they are cut off, and again when that is mended."""
+"""Test hosts reach each other and published ports, except while partitioned."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def reaches(hosts: Hosts, name: str, address: str) -> bool:
 
 @pytest.mark.extended
 @pytest.mark.alone
-def test_ways_are_cut_and_mended(hosts: Hosts) -> None:
+def test_links_are_cut_and_healed(hosts: Hosts) -> None:
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     service = hosts.publish(server.server_address[1])

@@ -1,7 +1,7 @@
-"""A data node is killed while it builds an index: another builds it, and searches and writes go on meanwhile. Then all
-that hold data are killed at once: what was acknowledged is in the store.
+"""A data node is killed during an index build: another takes over while searches and writes continue.
 
-Six processes on loopback addresses, on etcd and MinIO. Which node builds is seen by the CPU time it takes.
+Then all nodes that hold data are killed at once, and no acknowledged write is lost. Runs six processes on loopback
+addresses, with etcd and MinIO. The building node is identified by its CPU time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ROWS, DIMENSION = 8_000, 64
 SLOW_TO_BUILD = {"index_type": "HNSW", "metric_type": "L2", "params": {"M": 48, "efConstruction": 400}}
 NAMES = ("coordinator", "streaming", "query", "data-1", "data-2", "proxy")
 BUILDING_CPU_S = 0.5
-"""Of one node since it was idle: nothing but a build takes so much."""
+"""CPU time since idle that only an index build can explain."""
 WAIT_S_MAX = 120.0
 CALL_S_MAX = 20.0
 LEAST_CALLS = 5
@@ -34,7 +34,7 @@ LEAST_CALLS = 5
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[dict[str, RoleProcess]]:
-    """Running; all are ended afterwards."""
+    """Yield the running processes and kill them afterwards."""
     etcd = start_etcd(tmp_path, "--unsafe-no-fsync")
     made: dict[str, RoleProcess] = {}
     try:
@@ -66,7 +66,7 @@ def _process(name: str, folder: Path, etcd_port: int, store_port: int) -> RolePr
 
 
 class Caller:
-    """Calls the cluster without a pause, on a thread of its own; no call may fail."""
+    """Calls the cluster continuously from its own thread; no call may fail."""
 
     def __init__(self, uri: str, call: Callable[[MilvusClient], object]) -> None:
         self.succeeded = 0
@@ -87,21 +87,21 @@ class Caller:
             client.close()
 
     def stop(self) -> None:
-        """And wait for the last call."""
+        """Stop calling and wait for the last call."""
         self._stop.set()
         self._thread.join(2 * CALL_S_MAX)
         assert not self._thread.is_alive()
 
 
 def cpu_s(process: RoleProcess) -> float:
-    """What it has used."""
+    """Return the CPU time that the process has used."""
     assert process.process is not None
     times = psutil.Process(process.process.pid).cpu_times()
     return float(times.user + times.system)
 
 
 def wait_for(what: str, holds: Callable[[], bool]) -> None:
-    """Until it holds."""
+    """Wait until `holds` returns True."""
     end_s = time.monotonic() + WAIT_S_MAX
     while not holds():
         assert time.monotonic() < end_s, f"waited {WAIT_S_MAX} s for {what}"
@@ -109,7 +109,7 @@ def wait_for(what: str, holds: Callable[[], bool]) -> None:
 
 
 def kill_all_that_hold_data(processes: dict[str, RoleProcess]) -> None:
-    """And start them again."""
+    """Kill and restart every node that holds data."""
     killed = [processes[name] for name in ("coordinator", "streaming", "query")]
     for process in killed:
         process.kill()
@@ -119,7 +119,7 @@ def kill_all_that_hold_data(processes: dict[str, RoleProcess]) -> None:
         process.wait_ready()
 
 
-def test_another_node_builds_what_a_killed_one_began(processes: dict[str, RoleProcess]) -> None:
+def test_another_node_takes_over_killed_index_build(processes: dict[str, RoleProcess]) -> None:
     uri = f"http://{processes['proxy'].address}"
     wait_serving(uri)
     client = MilvusClient(uri, timeout=60, dedicated=True)

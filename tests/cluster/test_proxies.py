@@ -1,5 +1,6 @@
-"""Proxies of a real cluster that ask for a password, over TLS: one that sleeps while a right is taken away, and several
-processes on one port, of which some are killed."""
+"""Authenticating TLS proxies in a real cluster: revocation while one is paused, and killing processes that share a
+port.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ from tests.support.certificates import Authority
 ROOT = "a-password-of-roots-own"
 ADA = "adas-own-password"
 REVOKED_S_MAX = 26.0
-"""As docs/security.md promises."""
+"""The bound that the security documentation promises."""
 READ = {"collectionName": "books", "filter": "id > 0"}
 
 
@@ -46,12 +47,12 @@ class Guarded:
         return ssl.create_default_context(cafile=self.authority.certificate)
 
     def root(self, address: str, **options: Any) -> MilvusClient:
-        """A client of root's."""
+        """Return a client logged in as root."""
         trusted = str(self.authority.certificate)
         return MilvusClient(f"https://{address}", token=f"root:{ROOT}", server_pem_path=trusted, timeout=60, **options)
 
     def start_proxy(self, *flags: str) -> subprocess.Popen[str]:
-        """A further `elanus run proxy`, which leaves when its standard input ends."""
+        """Start another `elanus run proxy`, which exits when its standard input closes."""
         words = ["run", "proxy", "--meta", self.up.meta, "--store", f"file://{self.up.folder}/objects", "--port", "0"]
         command, pipe = [sys.executable, "-m", "elanus", *words, "--until-eof", *flags], subprocess.PIPE
         return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
@@ -59,7 +60,7 @@ class Guarded:
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
-    """Two proxies that ask for a password, over TLS alone."""
+    """Run a cluster with two proxies that require TLS and a password."""
     folder = tmp_path_factory.mktemp("guarded")
     authority = Authority(folder)
     server = authority.issue("server")
@@ -77,25 +78,25 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
 
 
 class Reader:
-    """Ada, on a connection of hers to one proxy."""
+    """A connection of the user ada to one proxy."""
 
     def __init__(self, address: str, context: ssl.SSLContext) -> None:
         self._connection = http.client.HTTPSConnection(address, timeout=60, context=context)
 
     def ask(self) -> None:
-        """Send the question; the proxy may be asleep."""
+        """Send the request; the proxy may be paused."""
         headers = {"Authorization": f"Bearer ada:{ADA}"}
         self._connection.request("POST", "/v2/vectordb/entities/query", json.dumps(READ), headers)
 
     def answer(self) -> tuple[int, Any]:
-        """HTTP status and what was found; None where the question was refused."""
+        """Return the HTTP status and the result, which is None if the request was denied."""
         answer = self._connection.getresponse()
         return answer.status, json.loads(answer.read()).get("data")
 
 
 @pytest.mark.extended
 @pytest.mark.alone
-def test_a_proxy_that_slept_through_a_revocation_refuses(guarded: Guarded) -> None:
+def test_proxy_paused_during_revocation_denies_access(guarded: Guarded) -> None:
     up = guarded.up
     root = guarded.root(up.address("proxy 1"))
     root.create_collection("books", 2, consistency_level="Strong")
@@ -130,7 +131,7 @@ def test_a_proxy_that_slept_through_a_revocation_refuses(guarded: Guarded) -> No
 
 
 def process_of(up: Up, name: str) -> psutil.Process:
-    """The process that keeps its cache under this name."""
+    """Return the process whose cache directory has this name."""
     (found,) = (
         one for one in psutil.Process(up.process.pid).children() if f"{up.folder}/cache/{name}" in one.cmdline()
     )
@@ -139,7 +140,7 @@ def process_of(up: Up, name: str) -> psutil.Process:
 
 @pytest.mark.extended
 @pytest.mark.alone
-def test_processes_of_one_port_are_killed_unnoticed(guarded: Guarded) -> None:
+def test_killing_processes_that_share_a_port_fails_no_call(guarded: Guarded) -> None:
     with guarded.start_proxy(*guarded.flags, "--processes", "3", "--metrics-port", "0") as proxy:
         (address, metrics_port), *others = (announced(proxy) for _ in range(3))
         assert others == [(address, ""), (address, "")]
@@ -175,21 +176,21 @@ def test_processes_of_one_port_are_killed_unnoticed(guarded: Guarded) -> None:
 
 
 def announced(proxy: subprocess.Popen[str]) -> tuple[str, str]:
-    """Where the next process says that clients reach it, and its port for metrics if it has one."""
+    """Return the client address that the next process prints, and its metrics port if it has one."""
     assert proxy.stdout is not None
     address, _, metrics_port = proxy.stdout.readline().strip().partition(" on ")[2].partition(", metrics on port ")
     return address, metrics_port
 
 
 def serves(process: psutil.Process, address: str) -> bool:
-    """Whether it has a connection of a client."""
+    """Return whether the process has a client connection."""
     port = int(address.rpartition(":")[2])
     found = process.net_connections("tcp4")
     return any(one.laddr.port == port and one.status == psutil.CONN_ESTABLISHED for one in found)
 
 
 def write_and_read(client: MilvusClient, number: int, ends: Event) -> int:
-    """Change a row and read it, over and over; how often. No call may fail."""
+    """Repeatedly update and read a row, and return the count. No call may fail."""
     count = 0
     while not ends.is_set():
         count += 1
@@ -200,7 +201,7 @@ def write_and_read(client: MilvusClient, number: int, ends: Event) -> int:
 
 
 def names_by_rest(address: str, context: ssl.SSLContext) -> set[str]:
-    """The collections."""
+    """Return the collections listed by the REST API."""
     headers = {"Authorization": f"Bearer root:{ROOT}", "Content-Type": "application/json"}
     asked = urllib.request.Request(f"https://{address}/v2/vectordb/collections/list", b"{}", headers)
     with urllib.request.urlopen(asked, context=context) as answer:

@@ -1,4 +1,4 @@
-"""`elanus up`: a local cluster that a Milvus client drives, that survives its processes, and that leaves cleanly."""
+"""`elanus up` runs a local cluster that serves clients, survives process crashes and shuts down cleanly."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def up(tmp_path: Path) -> Iterator[Up]:
 
 @pytest.mark.extended
 @pytest.mark.alone
-def test_a_cluster_serves_survives_and_leaves(up: Up) -> None:
+def test_cluster_serves_survives_crashes_and_shuts_down(up: Up) -> None:
     client = MilvusClient(up.uri, timeout=30)
     client.create_collection("a", 8, num_shards=2, consistency_level="Strong")
     rows = [{"id": number, "vector": np.random.default_rng(number).random(8)} for number in range(500)]
@@ -73,7 +73,7 @@ def test_a_cluster_serves_survives_and_leaves(up: Up) -> None:
 @pytest.mark.extended
 @pytest.mark.alone
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere etcd outlives a supervisor that is killed")
-def test_the_processes_end_with_their_supervisor_and_start_with_the_next(up: Up, tmp_path: Path) -> None:
+def test_processes_exit_with_supervisor_and_data_survives(up: Up, tmp_path: Path) -> None:
     family = psutil.Process(up.process.pid).children(recursive=True)
     assert len(family) >= 11
     MilvusClient(up.uri, timeout=30).create_collection("a", 8)
@@ -90,7 +90,7 @@ def test_the_processes_end_with_their_supervisor_and_start_with_the_next(up: Up,
 
 @pytest.mark.extended
 @pytest.mark.alone
-def test_its_etcd_is_started_again_too(up: Up) -> None:
+def test_managed_etcd_is_restarted(up: Up) -> None:
     client = MilvusClient(up.uri, timeout=30)
     client.create_collection("a", 8, consistency_level="Strong")
     (etcd,) = (one for one in psutil.Process(up.process.pid).children() if "elanus" not in one.cmdline())
@@ -103,7 +103,7 @@ def test_its_etcd_is_started_again_too(up: Up) -> None:
 
 
 def ended_up(folder: Path, *flags: str) -> subprocess.CompletedProcess[str]:
-    """An `elanus up` that is to end before it starts anything."""
+    """Run an `elanus up` that is expected to exit before starting anything."""
     find_etcd()
     ended = elanus("up", "--folder", str(folder / "cluster"), "--port", "0", *flags)
     assert ended.returncode == 2 and not ended.stdout, ended
@@ -112,7 +112,7 @@ def ended_up(folder: Path, *flags: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_a_missing_library_is_told_before_anything_starts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_library_is_reported_before_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "obstore.py").write_text("raise ImportError('taken away')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     ended = ended_up(tmp_path, "--store", "s3://bucket/elanus")
@@ -120,7 +120,7 @@ def test_a_missing_library_is_told_before_anything_starts(tmp_path: Path, monkey
 
 
 @pytest.mark.slow
-def test_a_wrong_setting_is_told_before_anything_starts(tmp_path: Path) -> None:
+def test_invalid_setting_is_reported_before_startup(tmp_path: Path) -> None:
     wrong = [f"cluster.tls_{name}={tmp_path}/nowhere.pem" for name in ("certificate", "key", "authority")]
     ended = ended_up(tmp_path, *(word for one in wrong for word in ("--set", one)))
     assert ended.stderr.count("\n") == 1 and "cluster.tls_" in ended.stderr, ended.stderr
@@ -153,7 +153,7 @@ def test_a_cluster_waits_for_its_etcd(tmp_path: Path) -> None:
 
 
 def wait_for_followers(up: Up) -> list[Any]:
-    """The shards as the status tells of them, once all have followers."""
+    """Wait until all shards have followers and return their status."""
     end_s = time.monotonic() + READY_S_MAX
     while True:
         shards: list[Any] = up.status()["shards"]
@@ -163,13 +163,13 @@ def wait_for_followers(up: Up) -> list[Any]:
 
 
 def owner_and_follower(shard: Any) -> tuple[int, int]:
-    """How many different nodes serve the shard, and how many of them follow."""
+    """Return the number of distinct nodes that serve the shard, and how many are followers."""
     followers = {one["node_id"] for one in shard["followers"]}
     return len({shard["owner"], *followers}), len(followers)
 
 
 def upsert(client: MilvusClient, rows: list[dict[str, Any]]) -> None:
-    """Until it is done: what the owner's death left unknown is written again."""
+    """Upsert, retrying writes whose outcome the owner's crash left unknown."""
     end_s = time.monotonic() + READY_S_MAX
     while True:
         try:

@@ -1,7 +1,7 @@
-"""Workers with a read-only root file system and one writable folder serve; nothing is lost with that folder.
+"""Workers run with a read-only root file system and one writable directory, which holds only cached data.
 
-Each process runs in a mount namespace of its own in which everything but its cache folder, `/dev` and `/proc` is
-mounted read-only, `/tmp` and the home folder included.
+Each process has its own mount namespace in which everything except its cache directory, `/dev` and `/proc` is
+read-only, including `/tmp` and the home directory.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def make(role: str, folder: Path, etcd: Service) -> RoleProcess:
 
 
 def start(processes: dict[str, RoleProcess]) -> MilvusClient:
-    """All of them, and a client once they serve."""
+    """Start all processes and return a client once they serve."""
     for process in processes.values():
         process.start()
     for process in processes.values():
@@ -74,7 +74,7 @@ def start(processes: dict[str, RoleProcess]) -> MilvusClient:
     return MilvusClient(uri, timeout=60)
 
 
-def test_one_writable_folder_is_enough_and_holds_nothing_of_worth(tmp_path: Path, etcd: Service) -> None:
+def test_workers_need_only_one_disposable_writable_directory(tmp_path: Path, etcd: Service) -> None:
     processes = {role: make(role, tmp_path, etcd) for role in ROLES}
     try:
         client = start(processes)
@@ -99,5 +99,5 @@ def test_one_writable_folder_is_enough_and_holds_nothing_of_worth(tmp_path: Path
 
 
 def count(client: MilvusClient) -> int:
-    """At Strong, once the collection is served again."""
+    """Return the Strong row count, once the collection is served again."""
     return int(client.query("a", "", output_fields=["count(*)"], timeout=60)[0]["count(*)"])

@@ -1,6 +1,6 @@
-"""The load under faults: writers that check what they read and never give up, and probes that time an outage.
+"""The workload for fault tests: self-checking writers that never give up, and probes that measure outages.
 
-A write of unknown fate may come true until the cluster is at rest again, so its keys are not written before that.
+A write with an unknown outcome may apply until the cluster is quiescent, so its keys are not written before then.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ LIVING_MAX = 1_500
 
 @dataclass
 class SteadyWriter(Writer):
-    """Goes on after every failure."""
+    """A writer that continues after every failure."""
 
     frozen: set[int] = field(default_factory=set)
 
@@ -37,14 +37,14 @@ class SteadyWriter(Writer):
                 while not stop.is_set():
                     if not self.step(client):
                         time.sleep(0.05)
-            except Exception:  # no proxy answers now
+            except Exception:  # no proxy is reachable
                 time.sleep(0.2)
             finally:
                 if client is not None:
                     client.close()
 
     def step(self, client: MilvusClient) -> bool:
-        """One operation, on keys whose fate is known."""
+        """Run one operation on keys whose state is known."""
         living = [key for key in self.ledger.living() if key not in self.frozen]
         choice = self.dice.random()
         if choice < 0.3 and len(living) < LIVING_MAX:
@@ -73,7 +73,7 @@ class SteadyWriter(Writer):
 
 @dataclass
 class Probe:
-    """Does one thing all the time and notes when it succeeded. `what` is write, read or search."""
+    """Repeats one operation (`what`: write, read or search) and records when it succeeds."""
 
     what: str
     kind: Kind
@@ -100,7 +100,7 @@ class Probe:
             client.close()
 
     def once(self, client: MilvusClient) -> None:
-        """Over keys that hash to every shard."""
+        """Run the operation once, on keys that cover every shard."""
         keys = [PROBE_WRITER * 1_000_000 + number for number in range(PROBE_KEYS)]
         options = {"timeout": PROBE_S_MAX, "retry_times": 1}
         if self.what == "write":
@@ -113,12 +113,12 @@ class Probe:
             client.search(self.kind.name, [[0.1] * 8], limit=3, consistency_level="Bounded", **options)
 
     def outage_s(self, since_s: float) -> float:
-        """The longest time without a success, from then on."""
+        """Return the longest interval without a success since `since_s`."""
         moments = [since_s, *(moment for moment in self.succeeded_s if moment > since_s), time.monotonic()]
         return max(later - earlier for earlier, later in itertools.pairwise(moments))
 
     def well_since(self, moment: float) -> bool:
-        """Whether it succeeded after that moment."""
+        """Return whether the probe has succeeded since `moment`."""
         return bool(self.succeeded_s) and self.succeeded_s[-1] > moment
 
 
@@ -135,7 +135,7 @@ class Load:
         self._threads: list[threading.Thread] = []
 
     def create(self) -> None:
-        """Make the collections, and the rows of the probes."""
+        """Create the collections and the probes' rows."""
         client = MilvusClient(self.uri, timeout=60)
         for kind in KINDS:
             create(client, kind)
@@ -143,7 +143,7 @@ class Load:
         client.close()
 
     def start(self) -> None:
-        """Begin."""
+        """Start the writers and probes."""
         self._stop.clear()
         calls = [(one.run, (self.uri, self._stop)) for one in self.writers]
         calls += [(one.run, (self._stop,)) for one in self.probes]  # type: ignore[list-item]
@@ -152,24 +152,24 @@ class Load:
             thread.start()
 
     def stop(self) -> None:
-        """End, when the calls under way have."""
+        """Stop once the calls in flight have finished."""
         self._stop.set()
         for thread in self._threads:
             thread.join()
 
     def wait_well(self, seconds: float) -> None:
-        """Until every probe succeeds again."""
+        """Wait until every probe succeeds again."""
         now, end_s = time.monotonic(), time.monotonic() + seconds
         while not all(probe.well_since(now) for probe in self.probes):
             assert time.monotonic() < end_s, f"not well after {seconds} s: {self.troubles()}"
             time.sleep(0.05)
 
     def troubles(self) -> dict[str, dict[str, int]]:
-        """What the probes met."""
+        """Return the errors that the probes saw."""
         return {probe.what: dict(probe.failures) for probe in self.probes}
 
     def check(self) -> int:
-        """Everything against the ledgers, at rest; the number of rows."""
+        """Check all rows against the ledgers while quiescent, and return the row count."""
         client = MilvusClient(self.uri, timeout=60, dedicated=True)
         counted = Counter({kind.name: 0 for kind in KINDS})
         for writer in self.writers:
@@ -184,7 +184,7 @@ class Load:
         return sum(counted.values())
 
     def summary(self) -> str:
-        """What was done."""
+        """Return a summary of the operations."""
         counts = [writer.ledger.counts for writer in self.writers]
         codes = sum((writer.codes for writer in self.writers), Counter[str]())
         return (

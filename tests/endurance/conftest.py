@@ -1,5 +1,4 @@
-"""The drills in one process speak with the composition as the tests of the nodes do; the SDK keeps quiet about servers
-that are killed."""
+"""Shares the node tests' helpers with the endurance tests, and silences the SDK's logging about killed servers."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""The client that keeps house beside the writers of the crash drill: flushes, compactions, and small collections that
-come, get rows and partitions, lose them and go. Each step is atomic: a crash leaves what was before or after it.
+"""A client that runs flushes, compactions and DDL on small temporary collections during the crash test.
+
+Each step must be atomic: a crash leaves the state from before or after it.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ ROWS, PARTITION_ROWS = 10, 5
 PARTITION = "room"
 ONCE = {"timeout": CALL_S_MAX, "retry_times": 1}
 
-# A guest: rows in the default partition, rows in PARTITION (None: there is no such partition). None: no collection.
+# A temporary collection: rows in the default partition and in PARTITION (None if absent). None: no collection.
 Guest = tuple[int, int | None] | None
 Guests = frozenset[Guest]
 
 
 @dataclass
 class Housekeeper:
-    """One thread; `guests` holds, per name, the states still possible."""
+    """One thread; `guests` holds the possible states of each temporary collection."""
 
     dice: random.Random
     guests: dict[str, Guests] = field(default_factory=dict)
@@ -36,11 +37,11 @@ class Housekeeper:
     faults: list[str] = field(default_factory=list)
 
     def run(self, uri: str, stop: threading.Event) -> None:
-        """Until told to stop or the server is gone."""
+        """Run until stopped or the server is gone."""
         take_steps(uri, stop, self.step, apart_s=0.02)
 
     def step(self, client: MilvusClient) -> bool:
-        """One piece of work; False when the server does not answer any more."""
+        """Run one step; return False if the server no longer responds."""
         kind = self.dice.choice(KINDS)
         choice = self.dice.random()
         if choice < 0.3:
@@ -116,7 +117,7 @@ class Housekeeper:
         return True
 
     def check(self, client: MilvusClient) -> None:
-        """After a start: each guest is in a possible state, and nobody is there who never came."""
+        """After a restart, assert that each collection is in a possible state and that there are no others."""
         there = set(client.list_collections()) - {kind.name for kind in KINDS}
         for name in there - set(self.guests):
             self.faults.append(f"collection {name} came from nowhere")
@@ -129,7 +130,7 @@ class Housekeeper:
 
     @staticmethod
     def look(client: MilvusClient, name: str) -> Guest:
-        if not client.list_indexes(name):  # cut between the creation and its index
+        if not client.list_indexes(name):  # crashed between creating it and its index
             params = client.prepare_index_params()
             params.add_index("vector", index_type="AUTOINDEX", metric_type="COSINE")
             client.create_index(name, params)

@@ -1,10 +1,10 @@
-"""One client process of the probing drill: reads at Strong without pause and says what was wrong, as JSON.
+"""A client process of the probing test: issues Strong reads continuously and reports anomalies as JSON.
 
     python probe_client.py URI SECONDS SEED
 
-The collection holds still rows (never written), moving rows (upserted all the time, with the same vectors and rising
-versions) and passing rows (inserted and deleted in storms). Whatever goes on, each still and each moving row is there
-once, and a moving row's version never falls.
+The collection holds still rows (never written), moving rows (constantly upserted with the same vectors and increasing
+versions) and passing rows (inserted and deleted in bursts). Each still and moving row must always appear exactly once,
+and a moving row's version must never decrease.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def vectors(keys: np.ndarray) -> np.ndarray:
 
 
 class Prober:
-    """Reads and judges."""
+    """Runs reads and checks their results."""
 
     def __init__(self, uri: str, seed: int) -> None:
         self.client = MilvusClient(uri, timeout=CALL_S_MAX)
@@ -53,7 +53,7 @@ class Prober:
         self.longest_s = 0.0
 
     def run(self, seconds: float) -> None:
-        """Probe so long, or until there is enough to tell."""
+        """Probe for `seconds`, or until enough anomalies are found."""
         kinds = (self.count, self.keys, self.everything, self.exact, self.graph)
         until = time.monotonic() + seconds
         while time.monotonic() < until and len(self.faults) < FAULTS_MAX:
@@ -139,7 +139,7 @@ class Prober:
 
 
 def main() -> None:
-    """See the module's head."""
+    """Run the probe and print its report."""
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
     prober = Prober(sys.argv[1], int(sys.argv[3]))
     prober.run(float(sys.argv[2]))

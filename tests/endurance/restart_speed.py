@@ -1,11 +1,11 @@
-"""How fast a store of 60,000 rows of 384 dimensions answers again after kill -9, printed as a table.
+"""Measures restart time after kill -9 for a store of 60,000 rows of 384 dimensions.
 
     python tests/endurance/restart_speed.py [FOLDER] [ROWS]
 
-Two stores are made once in FOLDER (a temporary one unless given) and started again and again: `sealed`, everything
-flushed and indexed, and `log`, everything still in the log. Measured from the start of the process: until the server
-has told its address, until the first search is answered; then the p50, p99 and longest of the first 400 searches,
-one after the other, each with a vector of its own. Goals: 1.5 s, and a p99 of 5 ms.
+Two stores are built once in FOLDER (by default a temporary directory) and restarted repeatedly: `sealed`, fully flushed
+and indexed, and `log`, entirely in the WAL. The table shows the time from process start until the server prints its
+address and until the first search returns, then the p50, p99 and maximum latency of the first 400 sequential searches,
+each with a different vector. Goals: 1.5 s, and a p99 of 5 ms.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ FLAGS = {
 
 
 def vectors(count: int) -> tuple[np.ndarray, np.ndarray]:
-    """Rows and queries: the Debian descriptions where they are at hand, else random ones."""
+    """Return rows and queries: embeddings of Debian package descriptions if available, otherwise random vectors."""
     wanted = count + SEARCHES
     if DATA.exists():
         import pyarrow.parquet as pq
@@ -100,7 +100,7 @@ def measure(folder: Path, kind: str, queries: np.ndarray) -> dict[str, float]:
 
 
 def main() -> None:
-    """See the module's head."""
+    """Build the stores, measure them and print the table."""
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
     count = int(sys.argv[2]) if len(sys.argv) > 2 else ROWS
     rows, queries = vectors(count)

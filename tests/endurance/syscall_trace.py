@@ -1,8 +1,7 @@
-"""Reading a strace of a server: what it received, sent, wrote and synced, and when.
+"""Parses a server's strace output: what it received, sent, wrote and synced, and when.
 
-`strace -ff` writes one file per thread, so that no line is cut in two by another thread. From the bytes read from
-sockets and written to them the HTTP/2 frames are put together again, which gives for each call (connection, stream) the
-moment its request was complete and the moment its response began to leave.
+`strace -ff` writes one file per thread, so lines are never interleaved. HTTP/2 frames are reassembled from the socket
+traffic, which gives for each call (connection, stream) when its request was complete and when its response began.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ _END_STREAM = 1
 
 @dataclass(frozen=True, order=True)
 class Event:
-    """One system call that did something; times in seconds since 1970."""
+    """A successful system call, with times in seconds since the epoch."""
 
     began_s: float
     ended_s: float
     name: str
     path: str
     data: bytes
-    """What went over a socket."""
+    """The bytes transferred over a socket."""
 
 
 @dataclass
@@ -44,7 +43,7 @@ class Stream:
     pending: bytes = b""
 
     def frames(self, data: bytes) -> Iterator[tuple[int, int, int]]:
-        """Kind, flags and stream of every frame that `data` completes."""
+        """Yield the type, flags and stream of every frame that `data` completes."""
         self.pending += data
         if self.pending.startswith(_PREFACE):
             self.pending = self.pending[len(_PREFACE) :]
@@ -58,7 +57,7 @@ class Stream:
 
 @dataclass
 class Trace:
-    """A whole trace; a call is named by its socket, which is one per connection, and its stream."""
+    """A parsed trace. A call is identified by its socket and its stream."""
 
     requests: dict[tuple[str, int], float] = field(default_factory=dict)
     responses: dict[tuple[str, int], float] = field(default_factory=dict)
@@ -67,7 +66,7 @@ class Trace:
 
 
 def events(folder: Path) -> list[Event]:
-    """Every successful call of every thread, by time."""
+    """Return every successful system call of every thread, in time order."""
     found = []
     for file in sorted(folder.iterdir()):
         for line in file.read_text(errors="replace").splitlines():
@@ -86,12 +85,12 @@ def events(folder: Path) -> list[Event]:
 
 
 def unhexed(path: str) -> str:
-    """A path as it is."""
+    """Decode a hex-escaped path."""
     return bytes.fromhex(path.replace("\\x", "")).decode() if path.startswith("\\x") else path
 
 
 def read(folder: Path) -> Trace:
-    """The trace in `folder`."""
+    """Parse the trace in `folder`."""
     trace = Trace()
     incoming: dict[str, Stream] = {}
     outgoing: dict[str, Stream] = {}

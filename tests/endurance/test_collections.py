@@ -1,6 +1,8 @@
-"""Collections come, fill, are flushed, merged, released, loaded and dropped by several clients at once, so that every
-kind of background work meets collections that vanish under it. No call fails, the server lives, and after its next
-start, when the collector takes stock, no file of them is left."""
+"""Concurrent clients create, fill, flush, compact, release, load and drop collections.
+
+Every kind of background job thus meets collections that vanish. No call may fail, the server must survive, and garbage
+collection after the next restart must leave none of their files.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,7 @@ STAYS = "stays"
 
 
 class Storm:
-    """The clients."""
+    """The concurrent clients."""
 
     def __init__(self, server: LocalServer, seconds: float) -> None:
         self.server = server
@@ -85,7 +87,7 @@ def play(folder: Path, seconds: float) -> None:
 
 
 def wait_empty(server: LocalServer) -> None:
-    """Nobody else is left in the catalog, and the collector takes their files."""
+    """Wait until the collections are gone from the catalog and their files are collected."""
     client = MilvusClient(server.uri)
     assert client.list_collections() == [STAYS]
     stays = str(client.describe_collection(STAYS)["collection_id"])
@@ -106,5 +108,5 @@ def test_collections_come_and_go(tmp_path: Path) -> None:
 @pytest.mark.soak
 @pytest.mark.extended
 @pytest.mark.alone
-def test_come_and_go_for_long(tmp_path: Path) -> None:
+def test_long_collection_churn(tmp_path: Path) -> None:
     play(tmp_path / "store", 40.0)

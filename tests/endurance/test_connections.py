@@ -1,5 +1,6 @@
-"""10,000 idle connections and 500 busy ones, half of which are slow or silent: the others are answered as before,
-memory is bounded, and all descriptors come back."""
+"""With 10,000 idle and 500 busy connections, half of them slow or silent, latency and memory stay bounded and no
+descriptor leaks.
+"""
 
 from __future__ import annotations
 
@@ -23,19 +24,19 @@ from tests.support.servers import LocalServer
 
 IDLE, BUSY, SLOW = 10_000, 250, 250
 SPARE_DESCRIPTORS = 500
-"""What client and server have open beside connections."""
+"""Descriptors that the client and the server need for other things than connections."""
 AT_ONCE = 100
-"""Connections being made."""
+"""The number of connections opened concurrently."""
 MEASURED_S = 7.0
 PAUSE_S = 2.0
-"""Between two searches of a connection."""
+"""The pause between a connection's searches."""
 SLOW_PAUSE_S = 0.5
-"""Between two pieces that a slow one sends."""
+"""The pause between the chunks that a slow client sends."""
 RATIO_MAX = 2.0
 HIGH_S_MIN = 0.02
-"""Differences below this are the machine's."""
+"""Smaller differences are machine noise."""
 IDLE_BYTES_MAX = 24 * 1024
-"""Memory of the server for each idle connection."""
+"""Server memory per idle connection."""
 CROWD_BYTES_MAX = 512 * 2**20
 GIVEN_BACK_S_MAX = 5.0
 GREETING = frames.PREFACE + frame(frames.SETTINGS, 0, 0)
@@ -46,8 +47,10 @@ Connected = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Taken(NamedTuple):
-    """Median, 99th percentile in the middle one of the seconds measured, as a pause of the machine spoils but one or
-    two of them, and the server's processor time for each search."""
+    """Median latency, p99 latency and server CPU time per search.
+
+    The p99 is the median over one-second windows, so that a machine stall affects only one or two.
+    """
 
     middle_s: float
     high_s: float
@@ -72,7 +75,7 @@ class Crowd:
         return reader, writer
 
     async def idle(self, number: int) -> None:
-        """Greets, or asks one thing, and stays."""
+        """Send a preface or one request, then stay idle."""
         async with self._gate:
             reader, writer = await self.connect()
             if number % 2:
@@ -82,7 +85,7 @@ class Crowd:
                 await search(reader, writer)
 
     async def slow(self, number: int) -> None:
-        """Says nothing, or never the end of its request, or doesn't read what it asks for."""
+        """Send nothing, never finish the request, or never read the response."""
         await asyncio.sleep(random.random() * SLOW_PAUSE_S)
         _, writer = await self.connect()
         kind = number % 4
@@ -101,7 +104,7 @@ class Crowd:
             await asyncio.sleep(SLOW_PAUSE_S)
 
     async def busy(self, end_s: float, taken_s: dict[int, list[float]]) -> None:
-        """Searches again and again."""
+        """Search repeatedly."""
         reader, writer = await self.connect()
         await asyncio.sleep(random.random() * PAUSE_S)
         while time.monotonic() < end_s:
@@ -111,7 +114,7 @@ class Crowd:
             await asyncio.sleep(PAUSE_S)
 
     async def measure(self) -> Taken:
-        """The busy ones' searches."""
+        """Measure the searches of the busy clients."""
         taken_s: dict[int, list[float]] = defaultdict(list)
         before = self._server.cpu_times()
         await asyncio.gather(*(self.busy(time.monotonic() + MEASURED_S, taken_s) for _ in range(BUSY)))
@@ -122,7 +125,7 @@ class Crowd:
         return Taken(float(np.median(every_s)), float(high_s), processor_s / len(every_s))
 
     def leave(self) -> None:
-        """All hang up."""
+        """Close all connections."""
         for writer in self.open:
             writer.transport.abort()
         self.open.clear()
@@ -138,9 +141,11 @@ async def search(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
 
 @pytest.mark.extended
 @pytest.mark.timed
-def test_a_crowd_disturbs_nobody(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_many_idle_and_slow_connections_do_not_affect_others(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     idle = allowed(IDLE, capsys)
-    # A shell gives a thousand descriptors; the server has to ask for more.
+    # Start with a shell's usual limit of 1,024 descriptors, which the server must raise.
     server = LocalServer(tmp_path / "data", prefix=("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")).wait_ready()
     try:
         fill(server)
@@ -152,11 +157,11 @@ def test_a_crowd_disturbs_nobody(tmp_path: Path, capsys: pytest.CaptureFixture[s
 
 
 def allowed(wanted: int, capsys: pytest.CaptureFixture[str]) -> int:
-    """As many idle connections as this process may have beside the busy ones."""
+    """Return the number of idle connections that the descriptor limit allows besides the busy ones."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        # The server keeps a quarter of its own for files.
+        # The server reserves a quarter of its descriptors for files.
         room = int(0.75 * hard) - BUSY - SLOW - SPARE_DESCRIPTORS
         if room < wanted:
             with capsys.disabled():

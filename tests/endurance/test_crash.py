@@ -1,8 +1,7 @@
-"""The server is killed again and again under a full load; nothing acknowledged is missing and nothing else is there.
+"""The server is killed repeatedly under load; no acknowledged write is lost and no other row appears.
 
-The writers insert, upsert and delete, by keys and by filter, while small limits keep flushes, index builds and merges
-going. The kill comes at a random moment, or in the instant a new file appears under `objects/` (a flush, a build or a
-merge has written it and nobody has committed it yet), and sometimes in the middle of a start.
+Writers insert, upsert and delete, by key and by filter, while small limits keep flushes, index builds and merges
+running. The kill comes at a random time, right when an uncommitted file appears under `objects/`, or during startup.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ FILE_WAIT_S_MAX = 3.0
 
 @dataclass
 class Drill:
-    """The whole play from one seed (the machine's own timing aside)."""
+    """One run, determined by its seed except for machine timing."""
 
     folder: Path
     seed: int
@@ -55,7 +54,7 @@ class Drill:
         return self.housekeeper.faults + [fault for writer in self.writers for fault in writer.faults]
 
     def run(self, kills: int) -> None:
-        """Kill so often, checking after each start; then a clean stop and a last check."""
+        """Kill the server `kills` times, checking after each restart and after a final clean stop."""
         server = self.start().wait_ready()
         client = MilvusClient(server.uri)
         for kind in KINDS:
@@ -111,7 +110,7 @@ class Drill:
     def kill_in_start(self) -> None:
         self.moments["in a start"] += 1
         server = self.start()
-        time.sleep(self.dice.uniform(0.0, 0.5))  # nothing is loaded first: it opens the store at once
+        time.sleep(self.dice.uniform(0.0, 0.5))  # a forked server opens the store immediately
         server.kill()
 
     def start_and_check(self) -> LocalServer:

@@ -1,10 +1,10 @@
-"""A byte is flipped, cut off or a file taken away in a closed store: the server says which file, or answers rightly.
+"""File corruption in a stopped store: the server names the damaged file or returns correct results.
 
-For every file of the store and several places in it, a server is started on a damaged copy. It must refuse to start or
-stop while loading, naming the file; or cut a torn tail and report it; or, where the place is not needed any more
-(covered log, free pages, an older manifest), give exactly the answers from before. A wrong answer, a hang, or an error
-that names nothing is a fault. What a torn tail may cost is only what was never acknowledged: bytes behind the last
-synced frame.
+For every file, and several offsets in it, a server starts on a copy with a flipped byte, a truncation or the file
+removed. It must refuse to start or stop while loading, naming the file; or truncate a torn tail and report it; or, if
+the data is no longer needed (flushed WAL, free pages, an older manifest), return exactly the earlier results. A wrong
+result, a hang, or an error that names no file is a failure. A torn tail may lose only unacknowledged bytes, after the
+last synced frame.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ DIM = 8
 SEALED, LOGGED = 1500, 40
 SETTLE_S_MAX = 15.0
 NAMED_S = 4.0
-"""How long a server that has told of the damage is still asked for an answer."""
+"""How long to keep querying a server that has reported the damage."""
 FLAGS = ("--set", "compaction.enabled=false", "--log-level", "info")
 
 
@@ -41,14 +41,14 @@ def vectors() -> np.ndarray:
 
 @dataclass(frozen=True)
 class Store:
-    """A closed store and what it answered."""
+    """A stopped store and its expected results."""
 
     folder: Path
     answers: Any
 
 
 def make(folder: Path) -> Store:
-    """Sealed and indexed rows, a file of deletes, rows and deletes in the log only, a second collection, an alias."""
+    """Build a store with sealed and indexed rows, a delete file, unflushed writes, a second collection and an alias."""
     server = LocalServer(folder, *FLAGS).wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema(auto_id=False)
@@ -76,7 +76,7 @@ def make(folder: Path) -> Store:
 
 
 def ask(client: MilvusClient) -> Any:
-    """Everything that is compared: rows with their cells, count, searches, names."""
+    """Return everything that is compared: rows, count, search results and names."""
     strong = {"consistency_level": "Strong", "timeout": 10}
     found = client.query("also", "pk >= 0", output_fields=["*"], limit=16384, **strong)
     rows = sorted((row["pk"], row["text"], tuple(row["vector"])) for row in found)
@@ -91,8 +91,10 @@ def ask(client: MilvusClient) -> Any:
 
 
 def outcome(folder: Path, store: Store, name: str) -> tuple[str, str]:
-    """What a server makes of the folder in which that file is damaged: one of refused, stopped, error, right, wrong;
-    and what it said."""
+    """Start a server on the damaged copy.
+
+    Return the outcome (refused, stopped, error, right or wrong) and the server's output.
+    """
     server = LocalServer(folder, *FLAGS)
     try:
         try:
@@ -135,7 +137,7 @@ def flip(path: Path, at: int) -> None:
 
 
 def damages(path: Path, dice: random.Random) -> dict[str, Callable[[Path], object]]:
-    """Ways to damage a file, by name."""
+    """Return the ways to damage a file, by name."""
     size = path.stat().st_size
     ways: dict[str, Callable[[Path], object]] = {"gone": lambda file: file.unlink()}
     if size:
@@ -164,13 +166,15 @@ KINDS = {
 
 
 def kind_of(name: str) -> str:
-    """What a file of the store is."""
+    """Return the kind of a store file."""
     return next((kind for kind, pattern in KINDS.items() if re.search(pattern, name)), name)
 
 
 def names_the_file(said: str, name: str) -> bool:
-    """Whether the text names the file, in full or by its last part; of a log, its folder, when what is missing may
-    have stood in any of its files."""
+    """Return whether the text names the file by path or base name.
+
+    For a WAL file its directory suffices, since the missing data may have been in any of its files.
+    """
     if kind_of(name) == "log" and f"/{Path(name).parent}: " in said:
         return True
     stem = Path(name).name.removesuffix(".object")
@@ -178,13 +182,13 @@ def names_the_file(said: str, name: str) -> bool:
 
 
 def tells_of_damage(said: str, name: str) -> bool:
-    """Whether the text names the file and says what is the matter with it."""
+    """Return whether the text names the file and describes the damage."""
     words = ("damaged", "is gone", "not found", "bytes instead")
     return names_the_file(said, name) and any(word in said for word in words)
 
 
 def try_damage(store: Store, name: str, way: str, damage: Callable[[Path], object], copy: Path) -> tuple[str, str]:
-    """Damage a copy and see; returns what came of it and, if that is a fault, why."""
+    """Damage a copy and start a server on it. Return the outcome and, if it is a failure, the reason."""
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(store.folder, copy)
     damage(copy / name)
@@ -200,7 +204,7 @@ def try_damage(store: Store, name: str, way: str, damage: Callable[[Path], objec
 
 
 def excused(name: str, said: str) -> bool:
-    """A tail behind the last synced frame may be cut, if that is reported."""
+    """Return whether the server reported truncating a tail after the last synced frame, which is allowed."""
     return kind_of(name) == "log" and "torn_tail" in said
 
 
@@ -245,7 +249,7 @@ def test_one_flip_in_each_kind_of_file(store: Store, tmp_path: Path) -> None:
 def test_every_file_in_several_ways(store: Store, tmp_path: Path, kind: str) -> None:
     dice = random.Random(SEED)
     names = [name for name in files(store) if kind_of(name) == kind]
-    # Of the snapshots, which nobody reads while the catalog is there, the newest stands for all.
+    # Catalog checkpoints are not read while the catalog exists, so the newest represents them all.
     names = names[-1:] if kind == "snapshot" else names
     cases = [(name, way, damage) for name in names for way, damage in damages(store.folder / name, dice).items()]
     assert cases
@@ -253,12 +257,12 @@ def test_every_file_in_several_ways(store: Store, tmp_path: Path, kind: str) -> 
 
 
 @pytest.mark.slow
-def test_every_file_is_of_a_kind(store: Store) -> None:
+def test_every_file_has_a_known_kind(store: Store) -> None:
     assert {kind_of(name) for name in files(store)} == {*KINDS, "LOCK"}
 
 
 @pytest.mark.slow
-def test_the_store_itself_is_right(store: Store, tmp_path: Path) -> None:
+def test_undamaged_store_returns_expected_results(store: Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(store.folder, copy)
     (copy / "LOCK").write_bytes(b"garbage")
@@ -266,7 +270,7 @@ def test_the_store_itself_is_right(store: Store, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_second_server_is_refused_by_name(store: Store, tmp_path: Path) -> None:
+def test_second_server_on_same_directory_is_rejected(store: Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(store.folder, copy)
     first = LocalServer(copy, *FLAGS).wait_ready()

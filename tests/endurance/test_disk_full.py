@@ -1,9 +1,8 @@
-"""A disk without room: writes are refused with Milvus's 'disk full' code, reads go on, room makes all well again, and
-kill -9 in the middle of it loses nothing that was acknowledged.
+"""Disk full: writes fail with Milvus's 'disk full' code, reads continue, freeing space restores service, and kill -9
+loses no acknowledged write.
 
-The store stands on a small tmpfs with a ballast file that stands for what else fills the disk. Once the server keeps
-some room free for itself (`storage.free_bytes_min`), and once it may run into the wall, so that appends, flushes, meta
-commits and log files fail half-way with ENOSPC.
+The store is on a small tmpfs with a ballast file. The test runs once with a reserve (`storage.free_bytes_min`) and once
+without, so that appends, flushes, meta commits and new WAL files fail midway with ENOSPC.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ BATCH = 100
 BATCHES_MAX = 2000
 RECOVERY_S_MAX = 20.0
 DISK_FULL = 7
-# Retriable refusals that may stand beside it: no timestamps or no log for a moment, too much growing data.
+# Other retriable errors that may occur: timestamps or WAL briefly unavailable, too much growing data.
 BESIDE = {2, 8}
 UNKNOWN = 5
 SMALL = (
@@ -42,7 +41,7 @@ SMALL = (
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """A small file system of its own."""
+    """Mount a small file system."""
     folder = tmp_path / "disk"
     folder.mkdir()
     mounted = subprocess.run(
@@ -56,7 +55,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 class Play:
-    """One server on the small disk and what its client was told."""
+    """One server on the small disk, and the replies that its client got."""
 
     def __init__(self, disk: Path, flags: tuple[str, ...]) -> None:
         self.disk = disk
@@ -108,7 +107,7 @@ class Play:
             time.sleep(0.1)
 
     def check(self) -> None:
-        """All that was acknowledged, nothing that was refused; the unknown either way but whole."""
+        """Assert that acknowledged writes exist, rejected ones do not, and unknown ones are atomic."""
         strong = {"consistency_level": "Strong", "timeout": 20}
         found: list[int] = []
         for first in range(0, self.next_key, 10_000):
@@ -152,7 +151,7 @@ def ballast(disk: Path, name: str, size: int) -> Path:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("free_bytes_min", [2 << 20, 0], ids=["with room kept", "into the wall"])
-def test_full_and_free_again(disk: Path, free_bytes_min: int) -> None:
+def test_disk_fills_up_and_recovers(disk: Path, free_bytes_min: int) -> None:
     play = Play(disk, (*SMALL, "--set", f"storage.free_bytes_min={free_bytes_min}"))
     try:
         play.create()
@@ -188,7 +187,7 @@ def test_full_and_free_again(disk: Path, free_bytes_min: int) -> None:
 
 
 def stuff(disk: Path) -> Path:
-    """A file that takes the very last byte."""
+    """Create a file that fills the disk completely."""
     path = disk / "last"
     with open(path, "wb", buffering=0) as file, contextlib.suppress(OSError):
         while True:
@@ -197,7 +196,7 @@ def stuff(disk: Path) -> Path:
 
 
 def starts_full(play: Play) -> bool:
-    """Whether a server starts on the full disk; if not, it must say why. If so, it must answer rightly."""
+    """Return whether a server starts on the full disk. It must either serve correctly or explain the failure."""
     try:
         play.restart()
     except StartRefusedError as error:

@@ -1,4 +1,4 @@
-"""The drill of `bench.hot_cold` at a size of seconds: a collection three times as large as its query node's cache."""
+"""A short run of `bench.hot_cold`: a collection three times the size of its query node's cache."""
 
 from __future__ import annotations
 

@@ -1,14 +1,12 @@
-"""The power goes out at every point at which the disk is asked for something; every acknowledged operation holds.
+"""Power failure at every disk operation loses no acknowledged operation.
 
-All roles run in one process on the forgetting disk (`elanus.testing.fakes.disk`): the log, segments, manifests and
-their removal go through it. One fixed play is played once.
-At each of its points (appends, syncs, links and removals of log
-files and objects) the process forks (`branches`), and there the power goes out: the disk forgets what was not synced,
-and keeps any part of it it likes, the store is opened again, and what it holds is compared with what was acknowledged.
-Some lose power once more while they recover.
+All roles run in one process on the simulated disk (`elanus.testing.fakes.disk`), which handles the WAL, segments,
+manifests and their removal. One fixed scenario runs once. At each append, sync, link and removal the process forks
+(`branches`), and the child loses power: the disk keeps an arbitrary part of the unsynced data, the store is reopened,
+and its contents are compared with what was acknowledged. Some branches lose power again during recovery.
 
-The catalog (sqlite in production, on the real disk) is modelled as durable at each commit; sqlite's own power safety
-(`synchronous=FULL`) is left to sqlite.
+The catalog (SQLite on the real disk in production) is modelled as durable at each commit; SQLite's own crash safety
+(`synchronous=FULL`) is not tested.
 """
 
 from __future__ import annotations
@@ -40,7 +38,7 @@ OPTIONS = Options(
 )
 STEPS = 20
 KEYS = 60
-# What a cut is tried at: an append that is not synced yet is like none, but for its torn tail.
+# The operations at which power is cut. An unsynced append is equivalent to none, except for its torn tail.
 VERBS = frozenset({"append", "sync", "sync_directory", "link", "rename", "remove"})
 CALL_S_MAX = 60.0
 LASTS_S_MAX = 3600.0
@@ -49,7 +47,7 @@ Outcomes = frozenset[int | None]
 
 
 class Cutter:
-    """A disk's hook that cuts the power at one point."""
+    """A disk hook that cuts the power at one point."""
 
     def __init__(self, at: int = -1) -> None:
         self.at = at
@@ -65,7 +63,7 @@ class Cutter:
 
 
 class BranchingCutter(Cutter):
-    """Cuts it at every point in turn, each time in a branch."""
+    """A disk hook that cuts the power at every point, each in its own branch."""
 
     def __init__(self, branches: Branches) -> None:
         super().__init__()
@@ -81,7 +79,7 @@ class BranchingCutter(Cutter):
 
 @dataclass
 class Play:
-    """One world, its client's knowledge, and the cuts."""
+    """One server, its client's expectations, and the power cuts."""
 
     cutter: Cutter
     seed: int
@@ -95,9 +93,9 @@ class Play:
         self.world = World(VirtualBackend(self.seed, ForgettingDisk(hook=self.cutter)), OPTIONS)
         self.client = Client(self.world)
 
-    # --- the play ---------------------------------------------------------------------------------------------------
+    # --- the scenario ---
     async def run(self) -> bool:
-        """The whole play; False when the power went out in the middle."""
+        """Run the scenario; return False if the power was cut midway."""
         if not await self.unless_cut(self.world.start()):
             return False
         self.there = frozenset((True, False))
@@ -150,14 +148,14 @@ class Play:
         await asyncio.wait((running, cut), return_when=asyncio.FIRST_COMPLETED, timeout=CALL_S_MAX)
         cut.cancel()
         if running.done() and not running.cancelled() and running.exception() is None:
-            # What was acknowledged holds, though the power go out in the same moment.
+            # An acknowledged write must survive even if the power is cut at the same instant.
             return True
         assert self.cutter.happened.is_set(), f"a call failed or hangs: {running}"
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         return False
 
-    # --- after it ---------------------------------------------------------------------------------------------------
+    # --- recovery ---
     async def recover(self, power_seed: int, again_at: int) -> None:
         """Open the store after a cut, with another cut in the recovery if `again_at` is reached in it."""
         backend = self.world.backend
@@ -178,7 +176,7 @@ class Play:
         backend.disk.hook = None
 
     async def check(self) -> None:
-        """Everything acknowledged is there and nothing else; then the world goes on, and its invariants hold."""
+        """Assert that exactly the acknowledged data exists, then continue and check the invariants."""
         found = await self.collection_is_there()
         assert found in self.there, f"collection there: {found}, possible {self.there}"
         if not found or False in self.there:
@@ -205,7 +203,7 @@ class Play:
 
 
 async def play_all(cutter: BranchingCutter, branches: Branches) -> None:
-    """The whole play; in a branch until the power goes out, and what comes after that."""
+    """Run the scenario; a branch runs until its power cut and then recovers."""
     play = Play(cutter, SEED)
     is_whole = await play.run()
     if not cutter.happened.is_set():
@@ -225,7 +223,7 @@ async def play_all(cutter: BranchingCutter, branches: Branches) -> None:
 
 
 def main() -> None:
-    """Play it in virtual time, and say what was cut and what came of it."""
+    """Run in virtual time and print the cuts and their outcomes."""
     one_thread()
     branches = Branches()
     cutter = BranchingCutter(branches)
@@ -246,7 +244,7 @@ def main() -> None:
 
 
 def kind_of(point: Point) -> str:
-    """What a point is about."""
+    """Return the category of a cut point."""
     for part in ("/wal/", "/manifests/", "/segments/", "/deletes/", "/catalog/", ".temporary"):
         if part in point.path:
             return f"{point.verb} {part.strip('/.')}"
@@ -256,7 +254,7 @@ def kind_of(point: Point) -> str:
 @pytest.mark.extended
 @pytest.mark.long
 def test_power_cut_at_every_point() -> None:
-    """In a process of its own, which has no threads and can fork."""
+    """Runs in a single-threaded subprocess, which can fork."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     done = subprocess.run(
         [sys.executable, "-m", __name__], env=environment, stdout=subprocess.PIPE, text=True, check=True

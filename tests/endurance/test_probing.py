@@ -1,6 +1,6 @@
-"""Reads at Strong go on in several processes during flush, index build, merges, delete storms, and other collections'
-coming, loading, leaving: no row is missed and none comes twice. What the readers hold against the answers stands in
-`probe_client`."""
+"""Strong reads never miss or duplicate a row during flushes, index builds, merges, mass deletes and DDL on other
+collections. The checks are in `probe_client`.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def rows(keys: np.ndarray, kind: int, batch: int, version: int) -> list[dict[str
 
 
 class Churn:
-    """What goes on beside the readers, in three threads."""
+    """The background workload, in three threads."""
 
     def __init__(self, uri: str) -> None:
         self.uri = uri
@@ -87,7 +87,7 @@ class Churn:
             client.close()
 
     def pass_through(self, client: MilvusClient, number: int) -> None:
-        """Rows come in batches; every few batches a storm deletes most of them, by filter or by keys."""
+        """Insert batches of rows, and periodically delete most of them by filter or by key."""
         first = FIRST_PASSING + number * BATCH
         client.insert(COLLECTION, rows(np.arange(first, first + BATCH), PASSING, number, 0))
         self.done["insert"] += 1
@@ -103,7 +103,7 @@ class Churn:
             self.done["compact"] += 1
 
     def move(self, client: MilvusClient, number: int) -> None:
-        """The moving rows are upserted, a part at a time, with rising versions."""
+        """Upsert the moving rows, a subset at a time, with increasing versions."""
         keys = np.arange(FIRST_MOVING, FIRST_MOVING + MOVING_COUNT)
         part = np.random.default_rng(number).choice(keys, 100, replace=False)
         client.upsert(COLLECTION, rows(part, MOVING, 0, number + 1))
@@ -111,7 +111,7 @@ class Churn:
         self.stop.wait(0.02)
 
     def neighbours(self, client: MilvusClient, number: int) -> None:
-        """Other collections are made, filled, indexed, loaded, released and dropped."""
+        """Create, fill, index, load, release and drop other collections."""
         name = f"neighbour_{number}"
         client.create_collection(name, dimension=DIM)
         data = np.random.default_rng(number).standard_normal((1500, DIM)).astype(np.float32)
@@ -178,5 +178,5 @@ def report(churn: Churn, told: list[dict[str, Any]], server: LocalServer) -> Non
 @pytest.mark.soak
 @pytest.mark.extended
 @pytest.mark.alone
-def test_probed_for_long(tmp_path: Path) -> None:
+def test_strong_reads_stay_exact_under_long_churn(tmp_path: Path) -> None:
     play(tmp_path / "store", 65.0)

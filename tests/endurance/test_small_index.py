@@ -1,5 +1,7 @@
-"""A small index beside a long build: a scalar index on 60,000 rows, asked for while DISKANN is built over the same
-ones, is ready within three times what it takes alone. Both times are medians of one run."""
+"""A scalar index on 60,000 rows takes at most three times as long while DISKANN is built on the same rows.
+
+Both times are medians of one run.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,7 @@ def pending_rows(client: MilvusClient, name: str) -> int:
 
 
 def scalar_index_s(client: MilvusClient) -> float:
-    """From the request until every row is indexed."""
+    """Return the seconds from the request until every row is indexed."""
     indexes = client.prepare_index_params()
     indexes.add_index("price", index_name="price", index_type="STL_SORT")
     start = time.monotonic()
@@ -57,7 +59,7 @@ def test_a_scalar_index_does_not_wait_for_a_vector_index(tmp_path: Path, capsys:
         client = MilvusClient(server.uri)
         fill(client)
         time.sleep(3)
-        scalar_index_s(client)  # The first loads what builds need.
+        scalar_index_s(client)  # warm-up
         alone = statistics.median(scalar_index_s(client) for _ in range(TURNS))
         create_index(client, "rows", {"index_type": "DISKANN", "metric_type": "L2"}, sync=False)
         time.sleep(3)

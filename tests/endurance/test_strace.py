@@ -1,7 +1,7 @@
-"""A real server, watched by strace: between each write request and its acknowledgement a sync has completed.
+"""Checks with strace that a sync completes between each write request and its acknowledgement.
 
-SIGKILL does not tell whether anything was synced, since the kernel keeps what was written. The system calls do. For
-each call the request must be received, then its bytes written, then synced, and only then may the response leave.
+SIGKILL cannot show this, because the kernel keeps unsynced data. For each call the order must be: receive the request,
+write its bytes, sync, send the response.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ CALLS_EACH = 12
 
 
 def need_strace() -> None:
-    """Skip, visibly, where there is no strace to be had; with CI set that is a failure."""
+    """Skip the test if strace is missing, or fail it if CI is set."""
     if shutil.which("strace") is None and os.geteuid() == 0 and shutil.which("apt-get"):
         subprocess.run(["apt-get", "install", "-y", "strace"], capture_output=True, check=False)
     if shutil.which("strace") is None:
@@ -62,7 +62,7 @@ def schema(name: str) -> Any:
 
 
 class Caller:
-    """Calls on a connection of its own, so that the n-th call is stream 2n + 1."""
+    """A client with its own connection, so that its n-th call is stream 2n + 1."""
 
     def __init__(self, address: str) -> None:
         options = [("grpc.use_local_subchannel_pool", 1)]
@@ -114,7 +114,7 @@ def writes(address: str, number: int) -> list[str]:
 
 
 def unsynced(trace: syscall_trace.Trace, streams: list[tuple[str, int]], where: tuple[str, ...]) -> list[str]:
-    """Calls whose response left before bytes written after their request had been synced."""
+    """Return the calls whose response was sent before their bytes were synced."""
     wrong = []
     for key in streams:
         begun, answered = trace.requests[key], trace.responses[key]
@@ -133,15 +133,18 @@ def unsynced(trace: syscall_trace.Trace, streams: list[tuple[str, int]], where: 
 SYNC_FAILS_S_MAX = 60.0
 """A slow machine reaches the first failing sync late."""
 STORE_IS_DEAD = 1001
-"""What a write may be told when the sync that failed was that of `meta.db`, until the server has ended."""
+"""The code that writes may get between a failed sync of `meta.db` and the server's exit."""
 INJECTIONS = ("fdatasync:error=EIO:when=60+45", "fdatasync:error=ENOSPC:when=60+45", "fsync:error=EIO:when=40+25")
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("injection", INJECTIONS)
-def test_syncs_that_fail(tmp_path: Path, injection: str) -> None:
-    """The kernel answers every 45th sync with an error: such a write is refused or its fate is called unknown, the log
-    is opened anew (or the server stops, saying why), and after a kill everything acknowledged is there."""
+def test_failed_syncs_lose_no_acknowledged_write(tmp_path: Path, injection: str) -> None:
+    """Every 45th sync fails.
+
+    The write is rejected or reported as unknown, and the WAL is reopened or the server exits with the reason. After a
+    kill, all acknowledged writes exist.
+    """
     need_strace()
     call = injection.partition(":")[0]
     prefix = ("strace", "-f", "-D", "-o", "/dev/null", "-e", f"trace={call}", "-e", f"inject={injection}")
@@ -189,7 +192,7 @@ def test_syncs_that_fail(tmp_path: Path, injection: str) -> None:
 
 
 def again_and_again(writer: Writer, server: LocalServer, stop: threading.Event) -> None:
-    """The writer gives up at an unknown outcome; here it goes on while the server lives."""
+    """Restart the writer, which stops at an unknown outcome, for as long as the server runs."""
     while not stop.is_set() and server.is_alive:
         writer.run(server.uri, stop)
 
@@ -218,7 +221,7 @@ def test_each_acknowledgement_follows_a_sync(tmp_path: Path) -> None:
 
 
 def judge(trace: syscall_trace.Trace, writers: list[list[str]], changes: list[str]) -> None:
-    """Connections came in this order: the one that made the collection, the writers, the one that changed schemas."""
+    """Check the trace, whose connections are in this order: setup, the writers, then schema changes."""
     streams: dict[str, list[int]] = {}
     for socket, stream in sorted(trace.requests, key=lambda call: trace.requests[call]):
         streams.setdefault(socket, []).append(stream)
@@ -238,7 +241,7 @@ def judge(trace: syscall_trace.Trace, writers: list[list[str]], changes: list[st
 
 
 def check_the_judge(trace: syscall_trace.Trace, calls: list[tuple[str, int]]) -> None:
-    """It would notice: with the syncs of the log left out, and with responses that leave half-way, all are wrong."""
+    """Assert that the check flags every call if WAL syncs are removed or responses are sent early."""
     others = [sync for sync in trace.syncs if "/wal/" not in sync.path]
     assert len(unsynced(dataclasses.replace(trace, syncs=others), calls, ("/wal/",))) == len(calls)
     early = {

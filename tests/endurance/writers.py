@@ -1,4 +1,4 @@
-"""The clients of the crash drill: collections of two kinds of key, writers with keys of their own, the full check."""
+"""The clients of the crash test: two key types, writers with disjoint keys, and the full data check."""
 
 from __future__ import annotations
 
@@ -15,20 +15,19 @@ from pymilvus import DataType, MilvusClient, MilvusException
 
 from tests.endurance.ledger import DIM, SHELVES, Ledger, Outcome, text_of, vectors
 
-# The SDK prints a page for every call that meets a dead server.
+# The SDK logs a long traceback for every call to a dead server.
 logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
 
 KEYS_PER_WRITER = 1_000_000
 ROWS_LIVING_MAX = 6_000
 CALL_S_MAX = 20.0
-# Milvus's codes of replies that say that nothing was done and the request may be sent again.
+# Milvus error codes that mean the request had no effect and may be retried.
 REFUSALS = frozenset({1, 2, 7, 8, 503, 904, 2200})
-# Of replies that say that nobody knows.
+# Error codes that mean the outcome is unknown.
 UNKNOWN = frozenset({5})
 STRONG = {"consistency_level": "Strong", "timeout": CALL_S_MAX, "retry_times": 1}
-# For writes. The SDK sends what met a broken connection again, and an insert that was done the first time is then there
-# twice. With a time-out it does so until that has passed whatever `retry_times` says, so a write has none: a dead
-# server ends it by its socket, a silent one through nginx.
+# Disables the SDK's retries for writes, since a resent insert could be applied twice. With a timeout the SDK retries
+# regardless of `retry_times`, so writes have none: a dead server closes the socket, and nginx times out a silent one.
 SENT_ONCE = {"retry_times": 0}
 
 
@@ -43,11 +42,11 @@ class Kind:
     shards: int
 
     def key(self, key: int) -> int | str:
-        """A number as this collection's key."""
+        """Convert a number to this collection's key type."""
         return f"k{key:09d}" if self.text_keys else key
 
     def number(self, key: int | str) -> int:
-        """And back."""
+        """Convert a key back to its number."""
         return int(str(key)[1:]) if self.text_keys else int(key)
 
 
@@ -77,7 +76,7 @@ def create(client: MilvusClient, kind: Kind) -> None:
 
 
 def rows(kind: Kind, writer: int, outcomes: dict[int, int]) -> list[dict[str, Any]]:
-    """The rows of (key, version) pairs."""
+    """Return the rows for (key, version) pairs."""
     made = vectors(np.array(list(outcomes)), np.array(list(outcomes.values())))
     return [
         {
@@ -94,7 +93,7 @@ def rows(kind: Kind, writer: int, outcomes: dict[int, int]) -> list[dict[str, An
 
 
 def wrong_cells(kind: Kind, found: list[dict[str, Any]]) -> list[str]:
-    """Rows whose cells are not those of their key and version."""
+    """Describe the rows whose values do not match their key and version."""
     if not found:
         return []
     keys = [kind.number(row["pk"]) for row in found]
@@ -108,7 +107,7 @@ def wrong_cells(kind: Kind, found: list[dict[str, Any]]) -> list[str]:
 
 
 def take_steps(uri: str, stop: threading.Event, step: Callable[[MilvusClient], bool], apart_s: float = 0.0) -> None:
-    """One client's steps, until told to stop or the server is gone (a step says so)."""
+    """Run a client's steps until stopped or until a step reports that the server is gone."""
     try:
         client = MilvusClient(uri, timeout=CALL_S_MAX, dedicated=True)
     except Exception:  # the server may be gone by now
@@ -122,7 +121,7 @@ def take_steps(uri: str, stop: threading.Event, step: Callable[[MilvusClient], b
 
 @dataclass
 class Writer:
-    """One thread's worth of writes and reads, on keys nobody else writes."""
+    """A thread that writes and reads its own set of keys."""
 
     number: int
     kind: Kind
@@ -139,11 +138,11 @@ class Writer:
         self.next_key = self.number * KEYS_PER_WRITER
 
     def run(self, uri: str, stop: threading.Event) -> None:
-        """Until told to stop or the server is gone."""
+        """Run until stopped or the server is gone."""
         take_steps(uri, stop, self.step)
 
     def step(self, client: MilvusClient) -> bool:
-        """One operation; False when the server does not answer any more."""
+        """Run one operation; return False if the server no longer responds."""
         choice = self.dice.random()
         living = self.ledger.living()
         if choice < 0.35 and len(living) < ROWS_LIVING_MAX:
@@ -192,7 +191,7 @@ class Writer:
             call()
         except MilvusException as error:
             return self.failed(error, before)
-        except Exception as error:  # grpc's own errors, closed channels: the fate is unknown
+        except Exception as error:  # gRPC errors and closed channels: the outcome is unknown
             self.codes[type(error).__name__] += 1
             self.ledger.counts.unknown += 1
             return False
@@ -229,7 +228,7 @@ class Writer:
         return True
 
     def judge(self, found: list[dict[str, Any]], asked: list[int], when: str) -> dict[int, int]:
-        """Compare what was found under `asked` with what is possible; returns it."""
+        """Check the rows found for `asked` against the ledger, and return their versions."""
         numbers = [self.kind.number(row["pk"]) for row in found]
         twice = [key for key, times in Counter(numbers).items() if times > 1]
         self.faults += [f"{self.kind.name} {when}: key {key} twice" for key in twice]
@@ -239,7 +238,7 @@ class Writer:
         return seen
 
     def check(self, client: MilvusClient) -> int:
-        """Everything this writer knows, at rest: keys, cells, count, searches; the number of rows."""
+        """Check this writer's keys, values, count and searches while quiescent, and return the row count."""
         found = client.query(self.kind.name, f"writer == {self.number}", output_fields=["*"], limit=16384, **STRONG)
         seen = self.judge(found, list(self.ledger.possible), "after a start")
         self.check_keys(client, seen)
@@ -273,5 +272,5 @@ class Writer:
 
 
 def total(client: MilvusClient, kind: Kind) -> int:
-    """count(*) at Strong."""
+    """Return the Strong row count."""
     return int(client.query(kind.name, "", output_fields=["count(*)"], **STRONG)[0]["count(*)"])

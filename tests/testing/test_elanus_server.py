@@ -1,4 +1,4 @@
-"""The pytest fixture that users get, used as they use it."""
+"""The public `elanus_server` pytest fixture."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def rows(count: int) -> list[dict[str, Any]]:
 
 
 def queried_once_reconnected(client: MilvusClient) -> list[dict[str, Any]]:
-    """All rows. gRPC refuses calls on its own account for seconds after connections that broke in the handshake."""
+    """Return all rows, retrying because gRPC fails calls for a few seconds after a broken handshake."""
     given_up_s = time.monotonic() + RECONNECTED_S_MAX
     while True:
         try:
@@ -32,7 +32,7 @@ def queried_once_reconnected(client: MilvusClient) -> list[dict[str, Any]]:
 
 
 @pytest.mark.slow
-def test_each_test_gets_an_empty_store_soon(elanus_server_process: ServerProcess, tmp_path: Any) -> None:
+def test_each_test_gets_an_empty_store_quickly(elanus_server_process: ServerProcess, tmp_path: Any) -> None:
     taken = []
     for number in range(4):
         begun_s = time.monotonic()
@@ -47,7 +47,7 @@ def test_each_test_gets_an_empty_store_soon(elanus_server_process: ServerProcess
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_outlives_restarts(elanus_server: ElanusServer) -> None:
+def test_acknowledged_writes_survive_restarts(elanus_server: ElanusServer) -> None:
     client = MilvusClient(elanus_server.uri)
     client.create_collection("c", dimension=2, consistency_level="Strong")
     client.insert("c", rows(10))
@@ -59,7 +59,7 @@ def test_what_was_acknowledged_outlives_restarts(elanus_server: ElanusServer) ->
 
 
 @pytest.mark.slow
-def test_a_client_meets_faults_and_nothing_acknowledged_is_lost(elanus_server: ElanusServer) -> None:
+def test_injected_faults_lose_no_acknowledged_write(elanus_server: ElanusServer) -> None:
     client = MilvusClient(elanus_server.uri)
     client.create_collection("c", dimension=2, consistency_level="Strong")
     elanus_server.meet(delayed=0.2, delay_s=0.05, refused=0.05, reply_lost=0.1, seed=3)

@@ -1,4 +1,4 @@
-"""The checker's quick way to say which rows are visible, beside the rule it stands for."""
+"""The invariant checker's fast visibility computation, checked against its definition."""
 
 from __future__ import annotations
 

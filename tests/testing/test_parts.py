@@ -1,4 +1,4 @@
-"""`Parts` makes a world's components one by one, with the arguments that it has always given."""
+"""`Parts` builds each component of a test server, with backward-compatible arguments."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from elanus.wal.log import Log
 
 
 class Counted(Parts):
-    """Knows what was made."""
+    """Records the components it builds."""
 
     def __init__(self) -> None:
         self.made: list[str] = []
@@ -53,7 +53,7 @@ class Counted(Parts):
 ONE_LIFE = ["objects", "log", "streaming", "data", "query", "leader"]
 
 
-def test_a_world_is_made_of_them_in_every_life() -> None:
+def test_parts_build_every_incarnation_of_a_world() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create()
@@ -66,7 +66,7 @@ def test_a_world_is_made_of_them_in_every_life() -> None:
     assert parts.made == ONE_LIFE * 2
 
 
-def test_so_is_a_simulated_server() -> None:
+def test_parts_build_a_simulated_server() -> None:
     parts = Counted()
     assert play_plan(plan_standalone(5), make_standalone(parts)).digest == play_plan(plan_standalone(5)).digest
     assert parts.made[:6] == ONE_LIFE

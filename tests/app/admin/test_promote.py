@@ -1,4 +1,4 @@
-"""A folder's store becomes a cluster's and comes back: the same rows, new terms, and never two living stores."""
+"""Moving a standalone store to a cluster and back keeps all rows, starts new terms and never leaves two live copies."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def etcd(tmp_path: Path) -> Iterator[Service]:
 
 @pytest.fixture(params=["folder", "radosgw"])
 def store_url(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """Where a cluster's objects are: a folder that its processes share, or a real S3 store."""
+    """Yield the cluster's object store: a shared directory or a real S3 server."""
     if request.param == "folder":
         yield f"file://{tmp_path / 'shared'}"
         return
@@ -58,7 +58,9 @@ def stored(client: MilvusClient) -> dict[int, str]:
 EXPECTED = {number: f"w{number}" for number in range(ROWS) if number % 10}
 
 
-def test_there_and_back(etcd: Service, store_url: str, tmp_path: Path, serve: Callable[..., LocalServer]) -> None:
+def test_promote_and_demote_keep_all_rows(
+    etcd: Service, store_url: str, tmp_path: Path, serve: Callable[..., LocalServer]
+) -> None:
     folder = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", store_url)
     server = serve(folder=folder)
@@ -67,7 +69,7 @@ def test_there_and_back(etcd: Service, store_url: str, tmp_path: Path, serve: Ca
     running = elanus("promote", str(folder), *urls)
     assert running.returncode == 3 and "in use" in running.stderr, running.stderr
     client.close()
-    server.kill()  # what was not flushed is in its log
+    server.kill()  # unflushed rows remain in the WAL
 
     moved = elanus("promote", str(folder), *urls)
     assert moved.returncode == 0 and "moved: " in moved.stdout, moved.stderr
@@ -107,7 +109,9 @@ def test_there_and_back(etcd: Service, store_url: str, tmp_path: Path, serve: Ca
     client.close()
 
 
-def test_killed_anywhere_it_goes_on(etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]) -> None:
+def test_promote_resumes_after_kill_at_any_point(
+    etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]
+) -> None:
     folder = tmp_path / "data"
     urls = ("--meta", f"etcd://127.0.0.1:{etcd.port}/elanus", "--store", f"file://{tmp_path / 'shared'}")
     server = serve(folder=folder)
@@ -131,7 +135,7 @@ def test_killed_anywhere_it_goes_on(etcd: Service, tmp_path: Path, serve: Callab
     assert "was moved to" in elanus("serve", "--data", str(folder), "--port", "0", "--metrics-port", "-1").stderr
 
 
-def test_a_damaged_file_stops_the_move_and_the_folder_lives_on(
+def test_damaged_file_aborts_promote_and_source_stays_usable(
     etcd: Service, tmp_path: Path, serve: Callable[..., LocalServer]
 ) -> None:
     folder = tmp_path / "data"

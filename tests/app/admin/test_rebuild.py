@@ -1,4 +1,4 @@
-"""A metadata store that was lost is made again from the object store, with every row."""
+"""A lost meta store is rebuilt from the object store without losing rows."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def pointer(number: int, version: int = 0) -> ShardPointer:
     return ShardPointer(vchannel=shard, collection_id=number, version=version, token="ab", file=FileRef("gone", 1, 2))
 
 
-# --- definitions that only the log tells ----------------------------------------------------------------------------
+# --- DDL operations that only the WAL holds ---
 def draft(*more: CatalogRecord) -> Draft:
     records = [collection(7), pointer(7), LoadRecord(collection_id=7), *more]
     return Draft({record.key: encode(record) for record in records}, "catalog/1")
@@ -103,7 +103,7 @@ def changed(kind: ChangeKind, intent_id: int, number: int = 7, **more: Any) -> S
 def after(changes: Sequence[ShardChange | Definition], *more: CatalogRecord) -> Draft:
     made = draft(*more)
     for change in changes:
-        for _ in range(2):  # every shard's log tells of it
+        for _ in range(2):  # it appears in every shard's WAL
             if isinstance(change, Definition):
                 made.saw(DefinitionRecord("", change.number, change))
             else:
@@ -118,7 +118,7 @@ def defined(number: int, after: int, *records: CatalogRecord, removed: Sequence[
 
 
 def names_of(made: Draft) -> dict[str, int]:
-    """What each alias names."""
+    """Return the target of each alias."""
     found = [made.get(Alias, key) for key in made.values if key.startswith("alias/")]
     return {one.name: one.collection_id for one in found if one is not None}
 
@@ -132,7 +132,7 @@ def partitions_of(made: Draft) -> dict[int, str]:
     return {one.partition_id: one.name for one in found.partitions}
 
 
-def test_definitions_are_taken_in_their_order_from_where_the_snapshot_ends() -> None:
+def test_ddl_is_replayed_in_order_from_checkpoint() -> None:
     made = after(
         [
             defined(9, 8, alias("b"), removed=[alias("a").key]),
@@ -146,7 +146,7 @@ def test_definitions_are_taken_in_their_order_from_where_the_snapshot_ends() -> 
     assert last is not None and last.number == 9 and made.id_max == 9
 
 
-def test_a_record_that_no_later_definition_names_was_not_committed() -> None:
+def test_ddl_record_without_successor_link_is_treated_as_uncommitted() -> None:
     orphan, next_one = defined(6, 5, alias("refused")), defined(7, 5, alias("done"))
     assert names_of(after([orphan, next_one], LastDefinition(number=5))) == {"done": 7}
     assert names_of(after([orphan], LastDefinition(number=5))) == {"refused": 7}, "nobody knows: either is right"
@@ -154,7 +154,7 @@ def test_a_record_that_no_later_definition_names_was_not_committed() -> None:
     assert names_of(missing) == {"done": 7, "c": 7} and "DDL operation 8" in missing.lost[0]
 
 
-def test_what_only_some_shards_were_told_of_is_left_to_the_next_coordinator() -> None:
+def test_ddl_logged_by_only_some_shards_is_left_to_next_coordinator() -> None:
     intent = Intent(intent_id=8, kind="DropPartition", collection_id=7)
     told = changed(ChangeKind.DROP_PARTITION, 8, partition_ids=(2,), intent=encode(intent))
     made = after([told])
@@ -166,13 +166,13 @@ def test_what_only_some_shards_were_told_of_is_left_to_the_next_coordinator() ->
         assert not any(key.startswith(INTENTS) for key in made.values)
 
 
-def test_what_shards_were_told_before_the_snapshot_comes_back_no_more() -> None:
-    """The log of an older release, whose partition was dropped since: the snapshot knows both."""
+def test_shard_records_older_than_checkpoint_are_not_replayed() -> None:
+    """An older release logged a partition that was later dropped; the checkpoint covers both."""
     old, new = changed(ChangeKind.CREATE_PARTITION, 4, partition_ids=(3,)), LastDefinition(number=6)
     assert partitions_of(after([old], new)) == {1: "_default", 2: "p"}
 
 
-def test_definitions_that_only_shards_were_told_of_are_taken_from_that() -> None:
+def test_ddl_found_only_in_shard_records_is_replayed() -> None:
     made = after(
         [
             changed(ChangeKind.DROP_PARTITION, 9, partition_ids=(2,)),
@@ -193,30 +193,30 @@ def test_definitions_that_only_shards_were_told_of_are_taken_from_that() -> None
     assert dropped is not None and dropped.dropped and load_key(7) not in made.values
 
 
-def test_what_the_snapshot_knows_is_not_changed_again() -> None:
+def test_changes_covered_by_checkpoint_are_not_reapplied() -> None:
     known = [
         changed(ChangeKind.CREATE, 3, schema=SCHEMA, partition_ids=(1,)),
         changed(ChangeKind.CREATE_PARTITION, 4, partition_ids=(2,)),
     ]
     assert after(known).values == draft().values
-    # Created and dropped before the snapshot: no trace of it.
+    # Created and dropped before the checkpoint, so it leaves no trace.
     gone = [changed(ChangeKind.CREATE, 3, 5, schema=SCHEMA), changed(ChangeKind.DROP, 4, 5)]
     assert after(gone).values == draft().values and not after(gone).lost
-    # Its intent is open: the coordinator carries it on, names included.
+    # Its intent is still open, so the coordinator will complete it, including names.
     opened = after(
         [changed(ChangeKind.CREATE_PARTITION, 8, partition_ids=(3,))], Intent(intent_id=8, kind="CreatePartition")
     )
     assert partitions_of(opened) == {1: "_default", 2: "p"} and not opened.lost
 
 
-def test_a_collection_that_only_the_log_knows_is_told() -> None:
+def test_collection_known_only_to_wal_is_reported_lost() -> None:
     made = after([changed(ChangeKind.CREATE, 8, 9, schema=SCHEMA)])
     assert len(made.lost) == 1 and "collection 9 (films)" in made.lost[0]
 
 
 # --- stores in memory -----------------------------------------------------------------------------------------------
 class Fragile(LocalMetaStore):
-    """Takes so many transactions, then none."""
+    """A meta store that fails after a given number of transactions."""
 
     left = 1 << 30
 
@@ -240,7 +240,7 @@ def entry(file: FileRef) -> SegmentEntry:
 
 
 async def store_of_a_lost_cluster(runtime: Runtime) -> MemoryObjectStore:
-    """Term 3 wrote 40 records, of which the first 20 are truncated; the snapshot is of before."""
+    """Return a store in which term 3 wrote 40 records and truncated the first 20, after the last catalog checkpoint."""
     store = MemoryObjectStore()
     log = ObjectLog(runtime, store)
     writer = await log.open(PCHANNEL, 3, ORIGIN, confirmed)
@@ -270,7 +270,7 @@ async def store_of_a_lost_cluster(runtime: Runtime) -> MemoryObjectStore:
 async def confirmed() -> None: ...
 
 
-def test_a_catalog_is_made_again_however_often_that_is_interrupted() -> None:
+def test_rebuild_resumes_after_any_interruption() -> None:
     async def main(runtime: Runtime) -> None:
         store = await store_of_a_lost_cluster(runtime)
         meta = Fragile(runtime, State(), None)
@@ -299,7 +299,7 @@ def test_a_catalog_is_made_again_however_often_that_is_interrupted() -> None:
         ids = await fetch(meta, IdBound, ID_BOUND)
         bound = await fetch(meta, TimestampBound, TIMESTAMP_BOUND)
         assert ids is not None and ids.record.value > 99 and bound is not None and bound.record.value > 1040
-        # The next owner opens as after any other.
+        # The next owner opens the WAL normally.
         after_that = ObjectLog(runtime, store)
         await after_that.open(PCHANNEL, channel.owner.record.term + 1, Position(3, 19, 0), confirmed)
         assert len([one async for one in after_that.read(PCHANNEL, Position(3, 19, 0))]) == 21
@@ -309,7 +309,7 @@ def test_a_catalog_is_made_again_however_often_that_is_interrupted() -> None:
     run(main)
 
 
-def test_it_is_refused_where_something_runs_or_nothing_is_left() -> None:
+def test_rebuild_is_rejected_if_cluster_runs_or_store_is_empty() -> None:
     async def main(runtime: Runtime) -> None:
         meta, store = open_memory(runtime), MemoryObjectStore()
         with pytest.raises(TransferError, match="no snapshot"):
@@ -328,8 +328,8 @@ def test_it_is_refused_where_something_runs_or_nothing_is_left() -> None:
     run(main)
 
 
-def test_another_log_than_the_clusters_is_refused() -> None:
-    """A young cluster has flushed nothing: an empty log would be taken for its own, and its rows be lost."""
+def test_rebuild_rejects_wrong_wal_url() -> None:
+    """If a young cluster has flushed nothing, accepting an empty WAL would lose all its rows."""
 
     async def main(runtime: Runtime) -> None:
         store = MemoryObjectStore()
@@ -351,7 +351,7 @@ SMALL = ("--set", "segment.flush_bytes_max=65536", "--set", "log.pchannel_count=
 
 @contextmanager
 def served(folder: Path, urls: tuple[str, ...]) -> Iterator[MilvusClient]:
-    """A client of a cluster."""
+    """Run a cluster and yield a client."""
     with cluster(folder, *urls, *SMALL) as address:
         client = MilvusClient(f"http://{address}", timeout=60, dedicated=True)
         yield client
@@ -359,7 +359,7 @@ def served(folder: Path, urls: tuple[str, ...]) -> Iterator[MilvusClient]:
 
 
 def wait_for_snapshot(objects: Path, key: str) -> None:
-    """Until the newest snapshot of the catalog knows a key."""
+    """Wait until the newest catalog checkpoint contains a key."""
     end_s = time.monotonic() + 60
     while True:
         newest = max(objects.glob("catalog/*.snapshot*"), key=lambda path: path.name, default=None)
@@ -388,7 +388,7 @@ def test_etcd_is_wiped_and_every_row_is_there(tmp_path: Path) -> None:
         client.create_partition("things", "p")
         client.create_alias("things", "other")
         wait_for_snapshot(objects, "alias/")
-        # From here on the snapshot is old: pointers move, the log is truncated, rows are deleted and moved.
+        # From here on the checkpoint is stale: pointers move, the WAL is truncated, and rows are deleted and moved.
         expected = {}
         for turn in range(6):
             some = worded_rows(500 * turn, 500 * turn + 500, DIM)
@@ -399,7 +399,7 @@ def test_etcd_is_wiped_and_every_row_is_there(tmp_path: Path) -> None:
                 client.flush("things")
         expected = {number: word for number, word in expected.items() if number % 500 % 7}
         assert stored_words(client, "other") == expected
-        # Of these no snapshot may know before all processes are killed.
+        # No checkpoint may include these before all processes are killed.
         client.create_database("late")
         client.create_collection("late", dimension=4)
         client.insert("late", [{"id": 1, "vector": [0.0] * 4}])

@@ -1,4 +1,4 @@
-"""Stores in memory are moved from any kind of log to any other."""
+"""Migration of in-memory stores between all WAL backends."""
 
 from __future__ import annotations
 
@@ -60,14 +60,14 @@ KINDS: dict[str, tuple[str, Callable[[Runtime, ObjectStore], Log]]] = {
 
 
 def empty(runtime: Runtime, kind: str) -> Stores:
-    """Nothing yet, with such a log."""
+    """Return empty stores with this kind of WAL."""
     objects = MemoryObjectStore()
     url, make = KINDS[kind]
     return Stores(f"a store on {kind or 'files'}", open_memory(runtime), objects, make(runtime, objects), url)
 
 
 async def filled(runtime: Runtime, kind: str, flushed: int = RECORDS) -> Stores:
-    """A stopped store, whose manifest covers so many records of the log."""
+    """Return a stopped store whose manifest covers `flushed` WAL records."""
     store = empty(runtime, kind)
 
     async def confirmed() -> None: ...
@@ -89,7 +89,7 @@ async def filled(runtime: Runtime, kind: str, flushed: int = RECORDS) -> Stores:
 
 @pytest.mark.parametrize("target_kind", KINDS)
 @pytest.mark.parametrize("source_kind", KINDS)
-def test_a_store_goes_on_with_the_other_log(source_kind: str, target_kind: str) -> None:
+def test_migrated_store_continues_on_target_wal(source_kind: str, target_kind: str) -> None:
     async def main(runtime: Runtime) -> None:
         source, target = await filled(runtime, source_kind), empty(runtime, target_kind)
         await transfer(runtime, source, target, str)
@@ -114,7 +114,7 @@ def test_a_store_goes_on_with_the_other_log(source_kind: str, target_kind: str) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_is_not_flushed_stays(kind: str) -> None:
+def test_migration_with_unflushed_records_is_rejected(kind: str) -> None:
     async def main(runtime: Runtime) -> None:
         target = empty(runtime, "objects")
         with pytest.raises(TransferError, match="2 records of elanus-dml_0 are not flushed"):
@@ -124,7 +124,7 @@ def test_what_is_not_flushed_stays(kind: str) -> None:
     run(main)
 
 
-def test_topics_of_others_are_left_alone() -> None:
+def test_topics_of_another_cluster_are_not_touched() -> None:
     async def main(runtime: Runtime) -> None:
         theirs = await filled(runtime, "broker")
         target = replace(empty(runtime, "broker"), log=theirs.log)
@@ -136,7 +136,7 @@ def test_topics_of_others_are_left_alone() -> None:
     run(main)
 
 
-def test_a_cluster_keeps_the_log_that_it_began_with() -> None:
+def test_cluster_rejects_a_different_wal_url() -> None:
     async def main(runtime: Runtime) -> None:
         meta = open_memory(runtime)
         await settle_log(meta, "kafka://one:9092/prod")

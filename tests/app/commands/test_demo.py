@@ -46,8 +46,8 @@ def test_bundled_questions(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_own_words(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    """Among the first packages of the sample."""
+def test_custom_query_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    """Searches only the first packages of the sample."""
     tools = demo.load_tools()
     few = replace(tools, parquet=lambda name: tools.parquet(name).slice(0, FEW_ROWS))
     monkeypatch.setattr(demo, "load_tools", lambda: few)

@@ -1,4 +1,4 @@
-"""`elanus status` warns of an etcd that will refuse writes, and the way out that it names leads out."""
+"""`elanus status` warns before etcd rejects writes, and the remedy it suggests works."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ def test_a_warning_comes_before_the_quota_and_fits_the_cause() -> None:
     assert "alarm disarm" in told(GIB, MIB, 4 * GIB, "memberID:1 alarm:NOSPACE")
 
 
-def test_one_that_can_lose_what_it_acknowledged_is_named() -> None:
+def test_etcd_version_that_can_lose_writes_is_reported() -> None:
     old = EtcdStatus("3.5.1", 1, MIB, MIB, GIB, ())
     assert "h:1: etcd 3.5.1 " in report("h:1", old, GIB).warning
 
 
 @pytest.mark.slow
-def test_a_full_etcd_is_led_out(tmp_path: Path) -> None:
+def test_suggested_commands_recover_a_full_etcd(tmp_path: Path) -> None:
     if shutil.which("etcdctl") is None:
         pytest.skip("needs etcdctl: apt-get install etcd-client")
     etcd = start_etcd(tmp_path, "--unsafe-no-fsync", f"--quota-backend-bytes={QUOTA_BYTES}")

@@ -1,4 +1,4 @@
-"""What `elanus status` shows of a cluster with a silent node, a leaving one, and a shard that nobody owns."""
+"""`elanus status` output for a cluster with an unresponsive node, a departing node and an unowned shard."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ REPORT = ClusterReport(
 )
 
 
-def test_people_read_it() -> None:
+def test_text_output() -> None:
     lines = [line.split() for line in text(REPORT).splitlines()]
     assert ["1", "coordinator", "active", "61", "s", "3", "MiB", "h:1"] in lines
     assert ["2", "streaming", "silent", "h:2"] in lines
@@ -63,7 +63,7 @@ def test_people_read_it() -> None:
     assert ["11", "3"] in lines
 
 
-def test_certificates_are_told_and_their_ends_warned_of() -> None:
+def test_certificates_are_listed_with_expiry_warnings() -> None:
     day_ms, now_ms = 86_400_000, 1_800_000_000_000
     assert certificate_expiry.warnings({"a": now_ms + 31 * day_ms}, now_ms) == ()
     (soon, over) = certificate_expiry.warnings({"a": now_ms + 12 * day_ms, "b": now_ms - 1}, now_ms)
@@ -76,7 +76,7 @@ def test_certificates_are_told_and_their_ends_warned_of() -> None:
     assert f"warning: {soon}" in lines
 
 
-def test_what_concerns_several_processes_is_said_once() -> None:
+def test_warning_shared_by_processes_is_printed_once() -> None:
     open_port = msgspec.structs.replace(PROCESS, client_address="0.0.0.0:19530", lets_everybody_in=True)
     processes = {"proxy": [open_port, open_port, None], "query": [PROCESS]}
     nodes = [
@@ -88,5 +88,5 @@ def test_what_concerns_several_processes_is_said_once() -> None:
     assert told.startswith("proxy 1, proxy 2: anyone who can reach 0.0.0.0:19530 can read")
 
 
-def test_machines_read_it() -> None:
+def test_json_output() -> None:
     assert msgspec.json.decode(json(REPORT))["nodes"][0]["process"]["resident_bytes"] == 3 << 20

@@ -1,4 +1,4 @@
-"""What the settings of models come to: addresses, keys, and refusals that show no key."""
+"""Model provider settings: allowed addresses, API keys, and errors that never reveal a key."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def test_addresses_are_origins() -> None:
 @pytest.mark.parametrize(
     "text", ["", "a.b", "ftp://a", "http://", "http://a:b", "http://u:p@a", "http://a\\@b", "http://a b"]
 )
-def test_what_is_no_address(text: str) -> None:
+def test_invalid_addresses_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         parse_address(text)
 
 
-def test_the_file_goes_before_the_environment(tmp_path: Path) -> None:
+def test_keys_file_takes_precedence_over_environment(tmp_path: Path) -> None:
     file = tmp_path / "keys.toml"
     file.write_text(f'[openai]\napikey = "{SECRET}"\n[team]\napikey = "other"\n')
     allowance = ModelSettings(keys_file=str(file)).allowance(
@@ -55,7 +55,7 @@ def test_the_file_goes_before_the_environment(tmp_path: Path) -> None:
         (None, "cannot be read: No such file"),
     ],
 )
-def test_a_wrong_file_is_told_without_its_keys(tmp_path: Path, content: str | None, message: str) -> None:
+def test_invalid_keys_file_error_hides_keys(tmp_path: Path, content: str | None, message: str) -> None:
     file = tmp_path / "keys.toml"
     if content is not None:
         file.write_text(content)
@@ -65,7 +65,7 @@ def test_a_wrong_file_is_told_without_its_keys(tmp_path: Path, content: str | No
 
 
 @pytest.mark.slow
-def test_a_server_does_not_start_on_them(tmp_path: Path) -> None:
+def test_server_does_not_start_with_invalid_model_settings(tmp_path: Path) -> None:
     with pytest.raises(StartRefusedError) as caught:
         LocalServer(tmp_path / "data", "--set", "models.addresses=here").wait_ready()
     code, said = caught.value.args

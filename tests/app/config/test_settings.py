@@ -1,4 +1,4 @@
-"""Settings come from four sources in rising priority, and a wrong one is refused by name."""
+"""Settings come from four sources in increasing priority, and errors name the invalid setting."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_priority(tmp_path: Path) -> None:
     assert loaded.log.pchannel_count == 9
 
 
-def test_text_becomes_numbers() -> None:
+def test_strings_are_parsed_as_numbers() -> None:
     loaded = settings.load(
         environment={"ELANUS_SERVER_STOP_GRACE_S": "1.5"},
         flags={"segment.flush_bytes_max": "70000"},
@@ -58,7 +58,7 @@ def test_text_becomes_numbers() -> None:
         ({"config": "/nowhere/elanus.toml"}, ["/nowhere/elanus.toml"]),
     ],
 )
-def test_wrong_ones_are_refused_by_name(sources: dict[str, object], words: list[str]) -> None:
+def test_invalid_settings_are_rejected_by_name(sources: dict[str, object], words: list[str]) -> None:
     message = refusal(**sources)
     for word in words:
         assert word in message, message
@@ -81,7 +81,7 @@ def test_wrong_files_are_refused(tmp_path: Path, text: str, words: list[str]) ->
         assert word in message, message
 
 
-def test_every_setting_explains_itself() -> None:
+def test_every_setting_has_a_description() -> None:
     for setting in settings.describe():
         assert len(setting.description) > 20, setting.name
         assert setting.variable.startswith("ELANUS_")

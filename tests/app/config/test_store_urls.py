@@ -80,7 +80,7 @@ VARIABLES: list[dict[str, str]] = [
 
 
 @pytest.mark.slow
-def test_a_process_finds_what_aws_finds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aws_configuration_matches_botocore(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     session = pytest.importorskip("botocore.session", reason="needs botocore, which moto brings")
     (tmp_path / "config").write_text(CONFIG)
     (tmp_path / "credentials").write_text(CREDENTIALS)
@@ -101,7 +101,7 @@ def test_a_process_finds_what_aws_finds(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 def compare(environment: dict[str, str], reference: Any) -> None:
-    """What we find there is what the client of botocore found."""
+    """Assert that our S3 options match those of the botocore client."""
     found = s3_options(environment, CONFIG, CREDENTIALS)
 
     region = found["region"]
@@ -114,7 +114,7 @@ def compare(environment: dict[str, str], reference: Any) -> None:
         assert (found["access_key_id"], found["secret_access_key"], found.get("session_token")) == keys[:3]
 
 
-def test_a_profile_that_needs_more_than_keys_says_how_to_go_on() -> None:
+def test_unsupported_profile_error_suggests_remedy() -> None:
     with pytest.raises(SettingsError, match=r"role_arn.*export-credentials"):
         s3_options({"AWS_PROFILE": "role"}, CONFIG, CREDENTIALS)
     with pytest.raises(SettingsError, match="'nobody'"):
@@ -123,7 +123,7 @@ def test_a_profile_that_needs_more_than_keys_says_how_to_go_on() -> None:
 
 
 @pytest.mark.slow
-def test_a_store_of_the_profile_opens(tmp_path: Path) -> None:
+def test_store_opens_with_aws_profile(tmp_path: Path) -> None:
     server = start_moto(tmp_path)
     try:
         (tmp_path / "config").write_text(

@@ -1,4 +1,4 @@
-"""Where a log is, as a URL and the environment say it."""
+"""Parsing of WAL locations from a URL and the environment."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_topics_of_a_url() -> None:
 @pytest.mark.parametrize(
     "url", ["kafka://one:9092", "kafka:///x", "kafka://one/a/b", "kafka://one/ä", "kafka://u:secret@one/x"]
 )
-def test_a_url_that_names_no_topics(url: str) -> None:
+def test_invalid_kafka_url_is_rejected(url: str) -> None:
     with pytest.raises(StoreUrlError, match="HOST:PORT") as refusal:
         kafka_location(url, {})
     assert "secret" not in refusal.value.message

@@ -1,4 +1,4 @@
-"""Definitions of every kind, while the metadata is lost at any moment and made again."""
+"""DDL of every kind survives losing and rebuilding the meta store at any time."""
 
 from __future__ import annotations
 
@@ -73,12 +73,12 @@ def play(seed: int, make: MakeShape | None = None) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_no_definition_is_lost_with_the_metadata(seed: int) -> None:
+def test_ddl_survives_meta_store_loss(seed: int) -> None:
     play(seed)
 
 
 @pytest.mark.slow
-def test_a_snapshot_of_a_collection_is_not_lost_with_the_metadata() -> None:
+def test_collection_snapshot_survives_meta_store_loss() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client = Client(cluster)
         await client.create()
@@ -92,8 +92,8 @@ def test_a_snapshot_of_a_collection_is_not_lost_with_the_metadata() -> None:
 
 
 @pytest.mark.slow
-def test_streaming_nodes_of_an_older_release_hold_up_no_definition(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The metadata store has them, and the next snapshot."""
+def test_older_streaming_nodes_do_not_block_ddl(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The DDL operations are in the meta store and in the next catalog checkpoint."""
 
     async def refuse(*_: Any, **__: Any) -> None:
         raise NotOfferedError("does not offer this call")
@@ -110,12 +110,12 @@ def test_streaming_nodes_of_an_older_release_hold_up_no_definition(monkeypatch: 
 
 
 async def committed_alone(self: Any, transaction: Transaction, vchannel: str = "") -> Transaction:
-    """As if the metadata store were enough."""
+    """Mutant: commit to the meta store without logging to the WAL."""
     return transaction
 
 
 def all_of_them(self: Any, since: int, newest: int) -> list[Definition]:
-    """Takes what was refused, too."""
+    """Mutant: also replay DDL operations that were rejected."""
     return [one for number, one in sorted(self._definitions.items()) if number > since]
 
 
@@ -125,9 +125,9 @@ SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     "definition-that-was-refused": (16, Draft, "_committed", all_of_them),
     "definition-that-some-shards-heard-of": (2, ddl, "encode", lambda intent: b""),
 }
-"""Rules, after about how many seeds it shows that one is off, and what is put in place of what."""
+"""For each rule: the typical number of seeds until its mutant is detected, and the patch that disables it."""
 SEEDS_MAX = 60
-"""Whatever else changes makes other runs of the same seeds."""
+"""Leaves a margin, because any code change alters the run that a seed produces."""
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ SEEDS_MAX = 60
     [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 2 else []) for rule, one in SWITCHED_OFF.items()],
 )
 @pytest.mark.slow
-def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     _, place, name, instead = SWITCHED_OFF[rule]
     monkeypatch.setattr(place, name, instead)
     for seed in range(SEEDS_MAX):

@@ -1,4 +1,4 @@
-"""The simulated etcd keeps what a real one promises."""
+"""The simulated etcd gives the guarantees of a real one."""
 
 from __future__ import annotations
 

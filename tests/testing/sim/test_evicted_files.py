@@ -1,6 +1,7 @@
-"""A simulated cluster whose query nodes have room for a part of what they load: files come and leave all the time,
-while processes die, stores fail and clocks jump, and every promise is kept. What breaks without the rules of
-`segment.file_cache`, `tests/segment/test_file_cache.py` shows."""
+"""A simulated cluster stays correct under faults while its query nodes constantly evict and fetch files.
+
+`tests/segment/test_file_cache.py` shows what breaks without the rules of `segment.cache.file_cache`.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +14,7 @@ from tests.testing.sim.mutants import many, with_indexes
 
 
 @pytest.mark.extended
-def test_nothing_is_lost_where_files_come_and_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_lost_under_constant_eviction(monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str] = []
     give_back = OverwritingCache.give_back
 

@@ -1,5 +1,4 @@
-"""Rows that live until the time in one of their fields, while others read and processes die: nobody sees one after its
-time, nobody misses one before, and what is gone leaves the files."""
+"""Per-row TTL under concurrent reads and crashes: rows are visible exactly until they expire, then purged."""
 
 from __future__ import annotations
 
@@ -30,7 +29,7 @@ ROWS = 12
 WRITES = 25
 LIVES_S_MAX = 3.0
 RETENTION_S = 60.0
-"""Of the simulated cluster: so long what is gone may still be read at an earlier moment."""
+"""How long the simulated cluster keeps deleted and expired rows readable at older timestamps."""
 COMPACTIONS_MAX = 10
 FAULTS = ("coordinator-1", "coordinator-2", "streaming-1", "streaming-2", "query-1", "query-2", "data-1")
 LEVELS = (ConsistencyLevel.STRONG, ConsistencyLevel.BOUNDED, ConsistencyLevel.SESSION, ConsistencyLevel.EVENTUALLY)
@@ -39,7 +38,7 @@ UNTIL = FieldSchema(0, "until", DataType.TIMESTAMPTZ, nullable=True)
 
 @dataclass
 class Version:
-    """A row as a call wrote it that began and ended at these moments. Without `until_ms` it lives for ever."""
+    """A row version, with the start and end time of the call that wrote it. Without `until_ms` it never expires."""
 
     value: int
     until_ms: int | None
@@ -51,7 +50,7 @@ class Version:
 
 
 class Census:
-    """One writer, who knows what must be there, and readers at every level."""
+    """One writer that tracks the expected rows, and readers at every consistency level."""
 
     def __init__(self, cluster: VirtualCluster, chance: random.Random) -> None:
         self._cluster = cluster
@@ -65,7 +64,7 @@ class Census:
         return EPOCH_MS + int(self._cluster.now_s() * 1000)
 
     async def run(self) -> None:
-        """Births, deaths and faults; then a long time in which nothing is written."""
+        """Write rows under faults while they expire, then stay idle for a long time."""
         await self._client.create(shard_count=2, properties={TTL_FIELD_PROPERTY: "until"})
         readers = [asyncio.ensure_future(self._read()) for _ in range(2)]
         for number in range(WRITES):
@@ -91,7 +90,7 @@ class Census:
         raise AssertionError("rows stay in the files after their time")
 
     async def _write(self, number: int) -> None:
-        """Some rows, all of them until the same time, which may be over."""
+        """Write some rows with one expiry time, which may already have passed."""
         now_ms = self._now_ms
         until_ms = None if self._chance.random() < 0.2 else now_ms + int(1000 * self._chance.uniform(-0.5, LIVES_S_MAX))
         until_us = None if until_ms is None else 1000 * until_ms
@@ -127,7 +126,7 @@ def _is_eternal(versions: list[Version]) -> bool:
 def check_row(
     value: int | None, versions: list[Version], level: ConsistencyLevel, begun_ms: int, ended_ms: int
 ) -> None:
-    """What a read between these moments says of a row."""
+    """Check one row as returned by a read that ran between the given times."""
     if value is not None:
         (seen,) = [one for one in versions if one.value == value]
         assert seen.lives(begun_ms), f"a row is seen after its time, at {level.name}"
@@ -148,23 +147,23 @@ def play(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_rows_live_until_their_time() -> None:
+def test_rows_are_visible_until_they_expire() -> None:
     play(0)
 
 
 def remembered_for_ever(column: Any, now_us: int) -> Any:
-    """As if no row of a sealed segment were ever to go."""
+    """Mutant: rows of sealed segments never expire."""
     return living_now(column, now_us)._replace(since=-(1 << 62), until=1 << 62)
 
 
 def gone_an_hour_early(parts: Any, schema: Any, purge_before: int, expire_before: int, gone: Any) -> Any:
-    """As if rows could leave the files before their time."""
+    """Mutant: rows are purged an hour before they expire."""
     early = None if gone is None else msgspec.structs.replace(gone, now_us=gone.now_us + 3600 * 10**6)
     return merged_rows(parts, schema, purge_before, expire_before, early)
 
 
 def untold(*arguments: Any) -> Any:
-    """As if nobody had to know which rows are gone from the files."""
+    """Mutant: the purge horizon is not recorded."""
 
     def edit(manifest: Any) -> Any:
         edited = replace_segments(*arguments)(manifest)
@@ -183,7 +182,7 @@ SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
 
 @pytest.mark.extended
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
-def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*SWITCHED_OFF[rule])
     with pytest.raises(AssertionError, match=r"(its|their) time|T4"):
         for seed in range(3):

@@ -1,4 +1,4 @@
-"""Runs in processes of their own: what a batch plays there is what `make sim` plays."""
+"""A simulation in a forked process is identical to the one that `make sim` runs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ except RuntimeError as error:
 
 
 def run(script: str) -> subprocess.CompletedProcess[str]:
-    """In a process without threads, from which can be forked."""
+    """Run a script in a single-threaded process, which can fork safely."""
     environment = {**os.environ, "PYTHONHASHSEED": "1"}
     return subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, check=True)
 
@@ -48,7 +48,7 @@ def test_a_seed_gives_the_same_run_in_a_forked_process() -> None:
 
 
 @pytest.mark.slow
-def test_what_goes_wrong_there_is_told_here() -> None:
+def test_failure_in_forked_process_is_reported() -> None:
     done = run(FAILING)
     assert "status 1" in done.stdout
     assert "KeyError: 'missing'" in done.stderr

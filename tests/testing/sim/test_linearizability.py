@@ -22,7 +22,7 @@ def read(value: int | None, begun: int, ended: int, level: str = "STRONG", clien
 
 
 def explained_by_brute_force(writes: Sequence[Write], reads: Sequence[Read], skipped: Sequence[Write] = ()) -> bool:
-    """Every subset of the unknown writes, every order that keeps real time."""
+    """Try every subset of the unknown writes in every order that respects real time."""
     known = [one for one in writes if one.ended < FOREVER]
     unknown = [one for one in writes if one.ended == FOREVER]
     for chosen in range(1 << len(unknown)):
@@ -52,7 +52,7 @@ def _fits(order: Sequence[Write | Read], skipped: Sequence[Write]) -> bool:
 
 @st.composite
 def histories(draw: st.DrawFn) -> tuple[list[Write], list[Read]]:
-    """Up to three writes and three reads with overlapping times."""
+    """Draw up to three writes and three reads with overlapping times."""
     times = list(range(1, 13))
     writes, reads = [], []
     for number in range(draw(st.integers(0, 3))):
@@ -67,14 +67,14 @@ def histories(draw: st.DrawFn) -> tuple[list[Write], list[Read]]:
 
 
 @given(histories())
-def test_it_agrees_with_trying_every_order(history: tuple[list[Write], list[Read]]) -> None:
+def test_checker_agrees_with_brute_force(history: tuple[list[Write], list[Read]]) -> None:
     writes, reads = history
     assert explained(writes, reads) == explained_by_brute_force(writes, reads)
 
 
 @st.composite
 def rivalries(draw: st.DrawFn) -> tuple[list[Write], list[Read], list[Write]]:
-    """Up to five writes and reads, most of the writes on condition; some of them were told to have written nothing."""
+    """Draw up to five reads and writes, mostly conditional; some writes were reported as not applied."""
     writes, reads, skipped = [], [], []
     for value in draw(st.permutations(range(1, 6)))[: draw(st.integers(1, 5))]:
         begun = draw(st.integers(1, 8))
@@ -90,7 +90,9 @@ def rivalries(draw: st.DrawFn) -> tuple[list[Write], list[Read], list[Write]]:
 
 
 @given(rivalries())
-def test_it_agrees_about_conditions(history: tuple[list[Write], list[Read], list[Write]]) -> None:
+def test_checker_agrees_with_brute_force_on_conditional_writes(
+    history: tuple[list[Write], list[Read], list[Write]],
+) -> None:
     assert explained(*history) == explained_by_brute_force(*history)
 
 
@@ -116,7 +118,7 @@ def noted(writes: Sequence[Write], reads: Sequence[Read]) -> ClientHistory:
         pytest.param([write(1, 1, 2)], [read(7, 3, 4, "EVENTUALLY")], id="eventually-of-nothing"),
     ],
 )
-def test_what_breaks_a_promise_is_told(writes: list[Write], reads: list[Read]) -> None:
+def test_non_linearizable_history_is_reported(writes: list[Write], reads: list[Read]) -> None:
     with pytest.raises(Inconsistent):
         check(noted(writes, reads), 5.0)
 
@@ -131,7 +133,7 @@ def test_what_breaks_a_promise_is_told(writes: list[Write], reads: list[Read]) -
         pytest.param([write(1, 1, 4), write(2, 2, 5)], [read(2, 6, 7), read(2, 8, 9)], id="either-order"),
     ],
 )
-def test_what_keeps_it_passes(writes: list[Write], reads: list[Read]) -> None:
+def test_linearizable_history_passes(writes: list[Write], reads: list[Read]) -> None:
     check(noted(writes, reads), 5.0)
 
 

@@ -1,4 +1,4 @@
-"""The loop of simulated processes: time, pauses, kills at any await."""
+"""The simulator's event loop: virtual time, pauses, and kills at any await."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def count(seen: list[int]) -> None:
         seen.append(number)
 
 
-def test_a_paused_life_runs_nothing_and_catches_up() -> None:
+def test_paused_process_runs_nothing_and_catches_up() -> None:
     async def main() -> None:
         life, seen = Life("a"), []
         life.start(count(seen), "count")
@@ -62,7 +62,7 @@ def test_a_paused_life_runs_nothing_and_catches_up() -> None:
 
 
 @pytest.mark.parametrize("fuse", range(8))
-def test_a_life_dies_at_any_await_and_reaches_nothing_more(fuse: int) -> None:
+def test_process_killed_at_any_await_has_no_further_effect(fuse: int) -> None:
     async def main() -> None:
         life, seen, told, late = Life("a"), [], [], []
 
@@ -70,7 +70,7 @@ def test_a_life_dies_at_any_await_and_reaches_nothing_more(fuse: int) -> None:
             try:
                 await count(seen)
             finally:
-                # What a dying process still schedules never runs.
+                # Callbacks scheduled by a dying process never run.
                 asyncio.get_running_loop().call_soon(late.append, 1)
                 with pytest.raises(Crashed):
                     life.check()
@@ -86,7 +86,7 @@ def test_a_life_dies_at_any_await_and_reaches_nothing_more(fuse: int) -> None:
     run(main)
 
 
-def test_tasks_belong_to_the_life_that_made_them() -> None:
+def test_tasks_belong_to_the_process_that_created_them() -> None:
     async def main() -> None:
         one, other, seen = Life("a"), Life("b"), []
 

@@ -1,5 +1,6 @@
-"""The log of a simulated cluster goes from the objects to a hostile broker and back, by a command that is killed
-anywhere."""
+"""Moving a simulated cluster's WAL between the object store and a faulty broker, with the command killed at
+any point.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +22,18 @@ from elanus.wal.object_store.log import ObjectLog
 
 OBJECTS, BROKER = "store://", "kafka://broker/prefix"
 CALLBACKS_MAX = 600
-"""So many the command lives at most; it takes some more."""
+"""The command is killed within this many callbacks; a full run takes a few more."""
 
 
 class Mover:
-    """Moves the log of a cluster to where it is not."""
+    """Moves a cluster's WAL to the other backend."""
 
     def __init__(self, cluster: VirtualCluster) -> None:
         self._cluster = cluster
         self.said: list[str] = []
 
     async def __call__(self, runtime: Runtime, meta: MetaStore, objects: ObjectStore) -> None:
-        """As a command."""
+        """Run the move as an admin command."""
         shape = self._cluster.shape
         places = {
             False: LogPlace(OBJECTS, ObjectLog(runtime, objects)),
@@ -43,7 +44,7 @@ class Mover:
 
 
 async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: int) -> bool:
-    """Whether it does, and is neither killed nor told that the broker does not answer."""
+    """Return whether the command finished without being killed or losing the broker."""
     try:
         return await cluster.operate(mover, dies_after=dies_after)
     except (StorageError, OutcomeUnknownError):
@@ -52,7 +53,7 @@ async def comes_to_its_end(cluster: VirtualCluster, mover: Mover, dies_after: in
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
-def test_a_log_moves_whenever_the_command_is_killed(seed: int) -> None:
+def test_wal_move_survives_kill_at_any_point(seed: int) -> None:
     chance = random.Random(seed)
 
     async def scenario(cluster: VirtualCluster) -> None:
@@ -81,7 +82,7 @@ def test_a_log_moves_whenever_the_command_is_killed(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_left_behind_is_not_served() -> None:
+def test_old_wal_location_is_not_served() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client = Client(cluster)
         await client.create()
@@ -90,7 +91,7 @@ def test_what_was_left_behind_is_not_served() -> None:
             await cluster.operate(Mover(cluster))
         await cluster.stop()
         assert await cluster.operate(Mover(cluster))
-        await cluster.start()  # on the objects, where the log was
+        await cluster.start()  # with the WAL's old location, the object store
         with pytest.raises(ElanusError):
             await client.upsert([row(1, 2)])
         await cluster.stop()
@@ -103,11 +104,11 @@ def test_what_was_left_behind_is_not_served() -> None:
 
 
 class Interrupted(Exception):
-    """The operator has changed their mind."""
+    """Raised when the operator aborts the move."""
 
 
 @pytest.mark.slow
-def test_a_move_that_was_begun_can_be_taken_back() -> None:
+def test_unfinished_move_can_be_reverted() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client, shape = Client(cluster), cluster.shape
         await client.create(shard_count=4)

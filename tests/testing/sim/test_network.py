@@ -1,4 +1,4 @@
-"""What a call over the simulated network may end in."""
+"""Possible outcomes of a call over the simulated network."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.testing.sim.scenario import VirtualCluster, simulate
 
 @pytest.mark.slow
 @pytest.mark.parametrize("raised", [TypeError("of its own making"), InvariantError("of its own making")])
-def test_a_role_that_raises_what_none_may_fails_the_run(raised: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_undeclared_exception_from_role_fails_the_run(raised: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
     async def broken(*_: Any, **__: Any) -> Any:
         raise raised
 

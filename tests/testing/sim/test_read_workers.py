@@ -1,4 +1,4 @@
-"""A standalone server with mirrors under the simulator: what one of them answers, and runs drawn from seeds."""
+"""A standalone server with read workers under the simulator: fixed scenarios and seeded runs."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ EVENTUALLY = Consistency(level=ConsistencyLevel.EVENTUALLY)
 
 @dataclass
 class At:
-    """For `Client`: one process and no other."""
+    """Directs a `Client` to one specific process."""
 
     proxy: Frontend
     sleep: Callable[[float], Awaitable[None]]
 
 
 def play_on_three(scenario: Callable[[Run, Client, Client, Client], Awaitable[None]]) -> None:
-    """A client at the owner, and one at each of two mirrors."""
+    """Play a scenario with one client on the primary and one on each of two read workers."""
 
     async def steps(run: Run) -> None:
         run.shape.start()
@@ -54,7 +54,7 @@ def play_on_three(scenario: Callable[[Run, Client, Client, Client], Awaitable[No
 
 
 async def answers_by_itself(run: Run, owner: Client, mirror: Client, other: Client) -> None:
-    """Sealed and growing rows are there, when nobody else can be asked; but nothing is promised then."""
+    """A read worker serves sealed and growing rows without the primary, but with no consistency guarantee."""
     await owner.create()
     await owner.insert([row(1), row(2)])
     await owner.flush()
@@ -68,7 +68,7 @@ async def answers_by_itself(run: Run, owner: Client, mirror: Client, other: Clie
 
 
 async def serves_what_is_loaded_and_nothing_else(run: Run, owner: Client, mirror: Client, other: Client) -> None:
-    """Whichever process is asked, and at once."""
+    """Loads and releases take effect immediately in every process."""
     await mirror.create()
     await mirror.create_partition("p")
     await owner.insert([row(1)])
@@ -88,7 +88,7 @@ async def serves_what_is_loaded_and_nothing_else(run: Run, owner: Client, mirror
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", [answers_by_itself, serves_what_is_loaded_and_nothing_else])
-def test_a_mirror(scenario: Callable[[Run, Client, Client, Client], Awaitable[None]]) -> None:
+def test_read_worker_scenario(scenario: Callable[[Run, Client, Client, Client], Awaitable[None]]) -> None:
     play_on_three(scenario)
 
 

@@ -1,4 +1,4 @@
-"""A simulated cluster loses its metadata, and has it made again by a command that is killed anywhere."""
+"""Rebuilding a simulated cluster's lost meta store, with the command killed at any point."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from elanus.wal.object_store.log import ObjectLog
 
 SNAPSHOT_S = 2.0
 CALLBACKS_MAX = 600
-"""So many the command lives at most; it takes some more."""
+"""The command is killed within this many callbacks; a full run takes a few more."""
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Runs that once broke a promise, each kept as its plan, with one line on the cause."""
+"""Simulator plans that once violated a guarantee, each with a one-line cause."""
 
 from __future__ import annotations
 
@@ -54,13 +54,13 @@ def test_every_plan_has_a_cause() -> None:
 
 
 LONG = {"2", "8", "56", "104", "113", "136", "141", "377", "10191"}
-"""Seeds whose plans take longest: played with the drills."""
+"""The slowest plans, which run only in the extended tier."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.extended] * (name.split("-")[0] in LONG)) for name in CAUSES]
 )
-def test_it_stays_mended(name: str) -> None:
+def test_regression_plan_passes(name: str) -> None:
     outcome = play(msgspec.json.decode((PLANS / f"{name}.json").read_bytes(), type=Plan))
     assert not outcome.failure, outcome.failure

@@ -1,4 +1,4 @@
-"""Rights that are taken away in foul weather, and how soon it shows when a rule behind that is switched off."""
+"""Privilege revocation under faults, and detection of mutants of its rules."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from elanus.testing.sim.run import make_cluster
     ],
     ids=["few", "more", "many"],
 )
-def test_nobody_uses_a_right_after_it_was_taken_away(seeds: range) -> None:
+def test_revoked_privilege_is_never_honoured(seeds: range) -> None:
     for seed in seeds:
         outcome = play_revocation(seed)
         assert not outcome.failure, (seed, outcome.failure)
 
 
 class Trusting(Roles):
-    """Its proxies go by what they know for ever."""
+    """Mutant roles whose proxies cache the policy forever."""
 
     def proxy(self, *arguments: Any, **named: Any) -> Proxy:
         made = super().proxy(*arguments, **named)
@@ -41,7 +41,7 @@ class Trusting(Roles):
 
 
 def lends_and_believes(self: Any, node_id: int, known_version: int) -> None:
-    """As if each answer arrived."""
+    """Mutant: assume that every policy reply is delivered."""
     ASKS(self, node_id, 1 << 60)
 
 
@@ -53,14 +53,14 @@ SWITCHED_OFF: dict[str, tuple[int, Any, str, Any]] = {
     "a proxy says what it has": (32, PolicyHolders, "asks", lends_and_believes),
     "a new coordinator waits for everybody": (32, PolicyHolders, "_is_young", lambda self: False),
 }
-"""Rules, within how many seeds it shows that one is off, and what is put in place of what."""
+"""For each rule: the number of seeds within which its mutant is detected, and the patch that disables it."""
 
 
 @pytest.mark.parametrize(
     "rule",
     [pytest.param(rule, marks=[pytest.mark.extended] if one[0] > 4 else []) for rule, one in SWITCHED_OFF.items()],
 )
-def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     seeds, place, name, instead = SWITCHED_OFF[rule]
     if place is not None:
         monkeypatch.setattr(place, name, instead)

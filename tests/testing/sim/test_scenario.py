@@ -9,7 +9,7 @@ from elanus.testing.sim.scenario import VirtualCluster, simulate
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_every_single_crash() -> None:
+def test_acknowledged_writes_survive_crash_of_each_process() -> None:
     async def scenario(cluster: VirtualCluster) -> None:
         client = Client(cluster)
         await client.create()
@@ -39,8 +39,8 @@ def test_a_wrong_expectation_fails_the_scenario() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["streaming-1", "streaming-2"])
-def test_an_owner_that_no_coordinator_reaches_loses_its_channels(name: str) -> None:
-    """Seen on a real cluster: its lease lived on, so that it kept its channels until it had no timestamps left."""
+def test_owner_unreachable_from_coordinators_loses_its_channels(name: str) -> None:
+    """If its lease kept the channels assigned, writes would stall once it ran out of timestamps."""
 
     async def scenario(cluster: VirtualCluster) -> None:
         client = Client(cluster)
@@ -64,13 +64,13 @@ def test_an_owner_that_no_coordinator_reaches_loses_its_channels(name: str) -> N
 
 
 @pytest.mark.slow
-def test_timestamps_of_a_channel_rise_over_a_record_of_a_dropped_shard() -> None:
-    """Seen in a run: it was truncated, and no manifest told the next owner of its timestamp."""
+def test_timestamps_stay_above_record_of_dropped_shard() -> None:
+    """The record may be truncated from the WAL, and no manifest gives the next owner its timestamp."""
 
     async def scenario(cluster: VirtualCluster) -> None:
         kept, dropped = Client(cluster), Client(cluster, "dropped")
         await kept.create(shard_count=2)
-        # The oracle waits for its clock, so that what is stamped depends on what is known of the records before.
+        # Make the oracle wait for its clock, so that new timestamps depend on what is known about earlier records.
         for coordinator in ("coordinator-1", "coordinator-2"):
             cluster.step_clock(coordinator, 60_000)
         await dropped.create(shard_count=2)

@@ -1,4 +1,4 @@
-"""Fields that come, are filled, and go, while others read and processes die: every answer is by one schema, whole."""
+"""Fields are added, filled and dropped under reads and crashes; every result follows exactly one schema."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FIELD = FieldSchema(0, "mark", DataType.INT64, nullable=True)
 
 
 class Evolver:
-    """Lets the field `mark` come and go. Of all rows it holds the number of the round, or of none."""
+    """Repeatedly adds and drops the field `mark`, which holds the round number in all rows or in none."""
 
     def __init__(self, cluster: VirtualCluster, chance: random.Random) -> None:
         self._cluster = cluster
@@ -36,7 +36,7 @@ class Evolver:
         self._is_over = False
 
     async def run(self) -> None:
-        """All rounds, with readers and faults beside them."""
+        """Run all rounds, with concurrent readers and faults."""
         await self._client.create(shard_count=2, dynamic=True)
         await self._client.upsert(rows(range(ROWS)))
         self._client.fields = (*FIELDS, FIELD)
@@ -65,7 +65,7 @@ class Evolver:
         return {one["mark"] for one in await self._client.rows("", ("mark",))}
 
     async def _read(self) -> None:
-        """By the value that all rows get one after the other, and lose at once."""
+        """Filter by the value that rows get one by one and lose all at once."""
         while not self._is_over:
             seen, number = 0, self._round
             while number == self._round and not self._is_over:
@@ -79,7 +79,7 @@ class Evolver:
                 await self._cluster.sleep(0.01)
 
     async def _until(self, is_there: bool, call: Callable[[], Awaitable[None]]) -> None:
-        """Repeat a definition, whose answers may be lost, until it is so."""
+        """Retry a DDL operation, whose replies may be lost, until it has taken effect."""
 
         async def has_field() -> bool:
             described = await self._client.proxy.describe_collection(CollectionRequest(collection="c"))
@@ -100,12 +100,12 @@ def play(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_schemas_change_whole() -> None:
+def test_schema_changes_are_atomic() -> None:
     play(0)
 
 
 def highest_id_of_all(schema: CollectionSchema) -> int:
-    """As if only the fields that are there counted."""
+    """Mutant: ignore the ids of dropped fields."""
     return 1 + max(field.field_id for field in schema.fields)
 
 
@@ -117,7 +117,7 @@ SWITCHED_OFF: dict[str, tuple[Any, str, Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", SWITCHED_OFF)
-def test_a_rule_switched_off_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disabled_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*SWITCHED_OFF[rule])
     with pytest.raises(AssertionError, match="a field that"):
         for seed in range(3):

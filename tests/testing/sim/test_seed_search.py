@@ -1,4 +1,4 @@
-"""A failing run is made small, and the test that is printed of it fails while the fault is there and passes without."""
+"""A failing run is shrunk, and the generated test fails with the fault and passes without it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RUNS_MAX = 30
 
 
 @pytest.mark.extended
-def test_a_failing_run_is_made_small_and_written_down() -> None:
+def test_failing_run_is_shrunk_into_a_test() -> None:
     mutant = MUTANTS["collected-by-age-alone"]
     broken = partial(play, make=mutant.make)
     failed = next(one for one in (broken(mutant.plan(seed)) for seed in range(1, 5)) if one.failure)

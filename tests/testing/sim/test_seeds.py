@@ -31,18 +31,17 @@ ALL_SEEDS = 1000
 CPU_S_PER_SEED_MAX = 10.0
 """Four times what a seed takes on a slow machine. A process that needs more stops early, which fails the test."""
 OPEN: dict[int, str] = {}
-"""Faults that these seeds show and that nobody has mended yet. They must go on failing until they are taken out here: a
-run of any other seed that fails, or of one of these that does not, fails the drill."""
+"""Seeds with known, unfixed faults. The test fails if one of these passes or any other seed fails."""
 
 
 def giving_way() -> Callable[[], None]:
-    """For a process to call before anything else: whoever wants a core has it first."""
+    """Return a function that gives a new process the lowest CPU priority."""
     end = end_with_parent(signal.SIGKILL)
 
     def give_way() -> None:
         end()
         os.nice(LEAST_PRIORITY)
-        if sys.platform == "linux":  # It shares the cores out among sessions, and only then among their processes.
+        if sys.platform == "linux":  # Linux divides CPU time among sessions first, then among their processes.
             os.setsid()
             with suppress(OSError):
                 Path("/proc/self/autogroup").write_text(str(LEAST_PRIORITY))
@@ -51,7 +50,7 @@ def giving_way() -> Callable[[], None]:
 
 
 def play_seeds(number: int, count: int, report: Path) -> subprocess.Popen[bytes]:
-    """One process plays every so manieth seed."""
+    """Start a process that plays every `count`-th seed."""
     command = [sys.executable, "-m", "elanus.testing.sim", "--shape", "cluster", "batch", "--report", str(report)]
     command += ["--first", str(1 + number), "--step", str(PROCESSES)]
     command += ["--count", str(count), "--cpu", str(CPU_S_PER_SEED_MAX * count)]
@@ -62,8 +61,8 @@ def play_seeds(number: int, count: int, report: Path) -> subprocess.Popen[bytes]
 @pytest.mark.extended
 @pytest.mark.apart
 @pytest.mark.parametrize("seeds", [120, pytest.param(ALL_SEEDS, marks=pytest.mark.soak)])
-def test_many_seeds_hold(seeds: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    # It takes as long as what runs beside it allows; what ends it is the processor time of its processes.
+def test_many_seeds_pass(seeds: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    # Wall time depends on the machine's load; the run is bounded by the CPU time of its processes instead.
     faulthandler.cancel_dump_traceback_later()
     reports = [tmp_path / f"{number}.json" for number in range(PROCESSES)]
     running = [play_seeds(number, seeds // PROCESSES, report) for number, report in enumerate(reports)]

@@ -1,4 +1,4 @@
-"""The standalone server under the simulator: seeds hold, and are repeated byte for byte."""
+"""The standalone server under the simulator: seeds pass and are reproducible byte for byte."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ print(play(plan_standalone({SEEDS[0]})).digest)
 
 @cache
 def played(seed: int) -> Outcome:
-    """What comes of a seed, played once for all tests here."""
+    """Return the outcome of a seed, cached for all tests of this module."""
     return play(plan_standalone(seed))
 
 
@@ -36,7 +36,7 @@ def test_nothing_is_lost(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_seed_gives_the_same_run_whatever_hashes_are() -> None:
+def test_run_is_independent_of_python_hash_seed() -> None:
     other = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"
     environment = {**os.environ, "PYTHONHASHSEED": other}
     done = subprocess.run([sys.executable, "-c", DIGEST], env=environment, capture_output=True, text=True, check=True)

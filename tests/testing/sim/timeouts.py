@@ -1,4 +1,4 @@
-"""How scenarios ask a cluster that loses calls and answers."""
+"""Retry helper for scenarios on a cluster that loses requests and replies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 async def answered(cluster: VirtualCluster, call: Callable[[], Awaitable[T]]) -> T:
-    """Its answer, however often it is to be asked."""
+    """Retry a call until it returns."""
     while True:
         try:
             return await call()

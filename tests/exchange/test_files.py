@@ -189,6 +189,16 @@ def test_vectors_documents_and_keys(tmp_path: Path) -> None:
         taken(twice, embed="id")
 
 
+def test_full_text_column_can_be_chosen_beside_an_embedded_one(tmp_path: Path) -> None:
+    sources = [open_source(str(save(tmp_path, "id,Title,plot\n1,Ran,an old lord divides his realm\n")), Choices())]
+    found = survey(sources, lambda count: None)
+    proposal = propose("films", found, sources, (), "plot", words="Title")
+    assert (proposal.embed, proposal.words) == ("plot", "title")
+    assert list(propose("films", found, sources, (), "", words="Title").fields) == ["id", "title", "plot"]
+    with pytest.raises(ProposalError, match="no text column id to index"):
+        propose("films", found, sources, (), "", words="id")
+
+
 def test_keys_beyond_the_largest_number_and_from_several_files(tmp_path: Path) -> None:
     hashes = tmp_path / "hashes.parquet"
     pq.write_table(pa.table({"id": pa.array([2**64 - 1, 7], pa.uint64())}), hashes)

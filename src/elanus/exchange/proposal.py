@@ -214,11 +214,13 @@ def propose(
     asked: Sequence[str],
     embed: str,
     *,
+    words: str = "",
     has_later_types: bool = True,
 ) -> Proposal:
     """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
 
-    Raises UnreadableError if a number or date is ambiguous, and ProposalError if `embed` is not a text column.
+    Raises UnreadableError if a number or date is ambiguous, and ProposalError if `embed` or `words` is not a text
+    column.
     """
     # A column with neither name nor values is blank space next to the table.
     columns = {name: one for name, one in found.columns.items() if one.count or not name.startswith(UNNAMED)}
@@ -234,9 +236,9 @@ def propose(
         fields = {key: msgspec.structs.replace(fields[key], key=True), **{k: v for k, v in fields.items() if k != key}}
     else:
         fields = {_free("id", fields): FieldProposal("INT64", key=True, auto=True), **fields}
-    embedded = _text_field(embed, names, fields) if embed else ""
-    words = ""
-    if not embedded and not any(field.data_type.is_vector for field in fields.values()):
+    embedded = _text_field(embed, "embed", names, fields) if embed else ""
+    words = _text_field(words, "index for full-text search", names, fields) if words else ""
+    if not embedded and not words and not any(field.data_type.is_vector for field in fields.values()):
         words = _wordiest(columns, names, fields)
         if not words:
             fields[_free(PLACEHOLDER, fields)] = FieldProposal("FLOAT_VECTOR", dim=2)
@@ -294,11 +296,13 @@ def _free(name: str, fields: Mapping[str, FieldProposal]) -> str:
     return name
 
 
-def _text_field(column: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]) -> str:
+def _text_field(column: str, purpose: str, names: Mapping[str, str], fields: Mapping[str, FieldProposal]) -> str:
     name = names.get(column, column)
     if name not in fields or not fields[name].data_type.is_string:
         texts = [one for one, field in fields.items() if field.data_type.is_string]
-        raise ProposalError(f"there is no text column {column} to embed; text columns: {', '.join(texts) or 'none'}")
+        raise ProposalError(
+            f"there is no text column {column} to {purpose}; text columns: {', '.join(texts) or 'none'}"
+        )
     return name
 
 

@@ -125,7 +125,9 @@ def _take_in(given: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         proposal = read_proposal(Path(given.schema).read_text(encoding="utf-8"))
     else:
         name, embed = given.into or collection_name(given.files), given.embed or ""
-        proposal = propose(name, found, sources, asked, embed, has_later_types=has_later_types())
+        proposal = propose(
+            name, found, sources, asked, embed, words=given.words or "", has_later_types=has_later_types()
+        )
     if given.dry_run and not os.path.exists(given.to) and "://" not in given.to:
         sys.stdout.write(_shown(proposal, found, sources))
         return
@@ -208,8 +210,9 @@ def _import_to(
 ) -> None:
     is_there = client.has_collection(proposal.collection)
     if is_there:
-        if given.embed:
-            raise ElanusError(f"{proposal.collection} is there already: --embed is for a new collection, see --into")
+        if given.embed or given.words:
+            option = "--embed" if given.embed else "--words"
+            raise ElanusError(f"{proposal.collection} is there already: {option} is for a new collection, see --into")
         is_of_programs = not given.schema and not any(source.is_text for source in sources)
         schema, _ = MilvusServer(client).describe(proposal.collection)
         proposal = fitted(schema, proposal, keeps_names=is_of_programs)

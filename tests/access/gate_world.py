@@ -28,8 +28,10 @@ GRANTED: Final = {
     "database": ("default", "*"),
     "cluster": ("*", "*"),
 }
-"""Users, and on what they have every privilege. All else is about the collection `books`, of which `tomes` is an
-alias."""
+"""Each user, and the object on which the user has all privileges.
+
+All other requests name the collection `books` or its alias `tomes`.
+"""
 STRICTER: Final = {
     "HasCollection": "DescribeCollection",
     "GetFlushAllState": "FlushAll",
@@ -41,11 +43,11 @@ STRICTER: Final = {
     "ListImportTasks": "ListImport",
     "GetRestoreSnapshotState": "RestoreSnapshot",
 }
-"""Calls that Milvus leaves open to every user, though they tell of collections, and what they need here."""
+"""Calls that reveal collections but are open to every user in Milvus, and the privilege that Elanus requires."""
 LATER: Final = {"AlterCollectionSchema": "AlterCollectionSchema", "AddCollectionStructField": "AddCollectionField"}
-"""Calls that the installed protocol may lack, and what Milvus 3 asks for."""
+"""Calls that the installed protocol may lack, and the privilege that Milvus 3 requires."""
 FLOAT_VECTOR: Final = 101
-"""Of a query, on the wire."""
+"""The wire type of a query vector."""
 NAMING: Final = ("collection_name", "collection_names", "collectionName", "oldName", "alias")
 VALUES: Final[dict[str, Any]] = {
     "db_name": "default",
@@ -86,11 +88,11 @@ USERS: Final = [user.name for user in POLICY.users]
 # --- the reference
 # -------------------------------------------------------------------------------------------------------
 PROTOCOL: Final = milvus_pb2.DESCRIPTOR.services_by_name["MilvusService"].methods_by_name
-"""The calls that the installed pymilvus knows. `make test-newest` runs this with the newest, which knows all."""
+"""The calls that the installed pymilvus knows. `make test-newest` uses the newest version, which knows them all."""
 
 
 def reference(name: str, user: str) -> bool:
-    """By the protocol's own options and the names in the message."""
+    """Decide a call from the protocol's own privilege options and the names in the request."""
     message = request_of(name)
     if name in LATER:
         return allows(POLICY, user, LATER[name], "default", "books")
@@ -110,7 +112,7 @@ def reference(name: str, user: str) -> bool:
 
 @cache
 def request_of(name: str) -> Any:
-    """A message about the collection `books`."""
+    """Return a request that names the collection `books`."""
     message = messages().methods[name].request()
     for field in message.DESCRIPTOR.fields:
         value = VALUES.get(field.name)
@@ -134,9 +136,9 @@ def request_of(name: str) -> Any:
     return message
 
 
-# --- the gate -------------------------------------------------------------------------------------------------------
+# --- authorization ---
 class Known:
-    """What a proxy would know."""
+    """A stub of the proxy's policy and alias cache."""
 
     def rights(self) -> Rights:
         return RIGHTS
@@ -158,7 +160,7 @@ GATE: Final = AccessGate(Known(), cast("Any", None))
 
 
 def decision(name: str, user: str, database: str = "") -> bool:
-    """What the gate says, which waits for nothing here."""
+    """Return the authorization decision, which never has to wait here."""
     call = CALLS[name]
     request = call.decode(request_of(name).SerializeToString(), database)
     try:

@@ -1,4 +1,4 @@
-"""What changes make of a policy: each one's rules, and that any row of them leaves a policy that holds together."""
+"""RBAC policy changes: the rules of each, and that any sequence of them leaves a consistent policy."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def random_change(chance: random.Random) -> Any:
 
 
 def check_whole(policy: Policy) -> None:
-    """Whatever a policy names is there, once."""
+    """Assert that everything a policy references exists exactly once."""
     users, roles = [one.name for one in policy.users], [one.name for one in policy.roles]
     groups = [one.name for one in policy.groups]
     assert len(set(users)) == len(users) and "root" in users
@@ -118,7 +118,7 @@ def somebody_lost(old: Policy, new: Policy) -> bool:
     )
 
 
-def test_a_policy_holds_together_whatever_is_asked() -> None:
+def test_policy_stays_consistent_under_random_changes() -> None:
     chance = random.Random(7)
     done = refused = 0
     for _ in range(60):
@@ -176,7 +176,7 @@ def test_refusals(change: Any, text: str) -> None:
     assert raised.value.message.startswith(text)
 
 
-def test_a_password_changes_for_whoever_knew_the_old_one() -> None:
+def test_password_change_requires_old_password() -> None:
     change = ChangePassword(user="ada", old_hash="$2b$x", password_hash="$2b$y", modified_ms=5)
     assert "$2b$" not in repr(change)
     changed = change.applied(READER)
@@ -185,7 +185,7 @@ def test_a_password_changes_for_whoever_knew_the_old_one() -> None:
         ChangePassword(user="ada", old_hash="$2b$x", password_hash="$2b$z", modified_ms=6).applied(changed)
 
 
-def test_a_role_with_grants_goes_by_force_and_leaves_its_users() -> None:
+def test_role_with_grants_is_dropped_only_by_force() -> None:
     policy = ChangeGrant(grant=grant("Search")).applied(READER)
     with pytest.raises(ElanusError, match="Use REVOKE API"):
         DropRole(role="reader").applied(policy)
@@ -194,13 +194,13 @@ def test_a_role_with_grants_goes_by_force_and_leaves_its_users() -> None:
     assert [one.roles for one in gone.users if one.name == "ada"] == [()]
 
 
-def test_the_second_version_and_the_first_speak_of_the_same_grants() -> None:
+def test_both_grant_apis_manage_the_same_grants() -> None:
     wide = ChangeWideGrant(role="reader", privilege="Search", collection="books").applied(READER)
     assert wide.grants == ChangeGrant(grant=grant("Search")).applied(wide).grants
     assert ChangeGrant(grant=grant("Search"), revokes=True).applied(wide).grants == READER.grants
 
 
-def test_a_group_is_what_its_members_are() -> None:
+def test_privilege_group_expands_to_its_members() -> None:
     policy = after(
         READER,
         CreateGroup(name="mine"),
@@ -218,7 +218,7 @@ def test_a_group_is_what_its_members_are() -> None:
         ChangeGroup(name="mine", privileges=("CreateDatabase",)).applied(policy)
 
 
-def test_grants_go_with_their_collection() -> None:
+def test_grants_follow_their_collection() -> None:
     kept = (grant("Search", name="*"), grant("Search", database="shop"), grant("SelectUser", "User"))
     policy = after(READER, *(ChangeGrant(grant=one) for one in (grant("Search"), *kept)))
     assert set(without_collection(policy, "default", "books").grants) == {*FIRST_POLICY.grants, *kept}
@@ -237,7 +237,7 @@ def test_grants_are_found_by_database_and_object() -> None:
         found_grants(policy, GrantQuestion(role="nobody"))
 
 
-def test_a_backup_is_put_back_whole_or_not_at_all() -> None:
+def test_policy_restore_is_atomic() -> None:
     policy = after(READER, ChangeGrant(grant=grant("Search")), CreateGroup(name="mine"))
     again = RestorePolicy(backup=policy).applied(FIRST_POLICY)
     assert (again.users, again.roles, again.groups) == (policy.users, policy.roles, policy.groups)

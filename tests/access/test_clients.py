@@ -1,4 +1,4 @@
-"""Users, roles and grants by pymilvus, of a server that controls nobody's access, as Milvus offers them there, too."""
+"""Managing users, roles and grants through pymilvus with access control disabled, which Milvus also allows."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_users_and_roles(client: MilvusClient) -> None:
         assert raised.value.code == code, raised.value
 
 
-def test_grants_of_both_versions_go_with_their_collection(client: MilvusClient) -> None:
+def test_grants_of_both_apis_follow_their_collection(client: MilvusClient) -> None:
     client.create_collection("books", 2)
     client.create_role("reader")
     client.create_privilege_group("reading")

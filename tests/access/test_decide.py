@@ -16,7 +16,7 @@ CUSTOM = ("mine", "yours")
 
 
 def members(policy: Policy, name: str, object_type: str = "") -> list[str]:
-    """Single privileges behind a name, with what they imply."""
+    """Expand a privilege or group into individual privileges, including implied ones."""
     if name == "All" or (name == ANY and object_type == "Global"):
         return list(PRIVILEGES)
     if name == ANY:
@@ -78,7 +78,7 @@ def random_policy(chance: random.Random) -> Policy:
     )
 
 
-def test_decisions_are_those_of_a_walk_through_the_grants() -> None:
+def test_decisions_match_linear_scan_of_grants() -> None:
     chance = random.Random(61)
     answers = {True: 0, False: 0}
     for _ in range(300):
@@ -102,7 +102,7 @@ def shows_collections(policy: Policy, grant: Grant) -> bool:
     return "collection" in levels and (grant.object_type == "Collection" or grant.privilege not in PRIVILEGES)
 
 
-def test_lists_show_where_something_was_granted() -> None:
+def test_listings_show_only_objects_with_grants() -> None:
     chance = random.Random(62)
     for _ in range(300):
         policy = random_policy(chance)
@@ -121,7 +121,7 @@ def test_lists_show_where_something_was_granted() -> None:
                     assert rights.sees_collection(user, database, name) == (is_almighty(policy, user) or shown)
 
 
-def test_a_new_user_may_what_everybody_may_and_sees_nothing() -> None:
+def test_new_user_has_only_public_privileges() -> None:
     rights = Rights(Policy(users=(User(name="ada", password_hash=""),), grants=FIRST_POLICY.grants))
     assert rights.allows("ada", "DescribeCollection", "shop", "books")
     assert rights.allows("ada", "IndexDetail", "shop", "books")

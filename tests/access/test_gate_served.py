@@ -1,4 +1,4 @@
-"""A server answers every call over gRPC, and every path of REST, as the gate decides."""
+"""A server enforces the authorization decision on every gRPC call and REST path."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ BODY: Final = {
 
 
 class Nothing:
-    """A frontend that knows one schema and refuses all else, so that what passes the gate changes nothing."""
+    """A frontend that knows one schema and rejects everything else, so that authorized calls have no effect."""
 
     async def describe_collection(self, request: CollectionRequest) -> CollectionReply:
         fields = (
@@ -107,7 +107,7 @@ class Nothing:
 
 
 class Served:
-    """A server, and the calls that it was told of."""
+    """A server and the calls that it observed."""
 
     def __init__(self) -> None:
         self.observed: list[str] = []
@@ -142,13 +142,13 @@ def served(loop: asyncio.AbstractEventLoop) -> Iterator[tuple[Served, int]]:
 
 
 def tokens() -> dict[str, str]:
-    """What callers send, by who they are; `` sends nothing."""
+    """Return each caller's token; the caller '' sends none."""
     return {"": "", "wrong": "root:wrong-password", "unknown": f"nemo:{PASSWORD}"} | {
         user: f"{user}:{PASSWORD}" for user in USERS
     }
 
 
-def test_a_server_answers_as_the_gate_decides(loop: asyncio.AbstractEventLoop, served: tuple[Served, int]) -> None:
+def test_grpc_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, served: tuple[Served, int]) -> None:
     async def outcome(channel: grpc.aio.Channel, name: str, token: str) -> grpc.StatusCode:
         metadata = (("authorization", b64encode(token.encode()).decode()),) if token else ()
         try:
@@ -190,7 +190,7 @@ BODIES: Final[dict[str, dict[str, Any]]] = {
         "indexParams": {"fieldName": "words", "indexType": "SPARSE_INVERTED_INDEX"},
     },
 }
-"""What a path needs beside `BODY`."""
+"""The fields that each path needs in addition to `BODY`."""
 
 
 OPEN_PATHS: Final = {
@@ -198,7 +198,7 @@ OPEN_PATHS: Final = {
 }
 
 
-def test_rest_answers_as_the_gate_decides(loop: asyncio.AbstractEventLoop, served: tuple[Served, int]) -> None:
+def test_rest_enforces_authorization_decisions(loop: asyncio.AbstractEventLoop, served: tuple[Served, int]) -> None:
     server, port = served
     made: set[str] = set()
 

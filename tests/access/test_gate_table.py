@@ -6,7 +6,7 @@ from elanus.wire.rpc_table import CALLS
 from tests.access.gate_world import LATER, PROTOCOL, USERS, decision, reference
 
 
-def test_the_gate_decides_as_its_twin() -> None:
+def test_authorization_matches_reference_implementation() -> None:
     different = [
         f"{name} by {user}: {decision(name, user)}"
         for name in CALLS

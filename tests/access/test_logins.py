@@ -1,4 +1,4 @@
-"""Passwords are checked once, forgotten with the policy that had them, and wrong ones hold up nobody else."""
+"""Password checks are cached per policy, and wrong passwords do not delay other users."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def caller(user: str, password: str, address: str = "10.0.0.1:5") -> Caller:
 
 
 class Checks:
-    """The thread for passwords: counts what it is given, and waits while `open` is not set."""
+    """A fake password thread pool that counts checks and blocks until `open` is set."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -54,7 +54,7 @@ def logins() -> tuple[Logins, Checks]:
     return Logins(runtime), checks
 
 
-def test_a_password_is_checked_once_for_as_long_as_it_is_the_users() -> None:
+def test_password_check_is_cached_until_password_changes() -> None:
     async def main() -> None:
         made, checks = logins()
         old = rights(ada="first-one")
@@ -69,7 +69,7 @@ def test_a_password_is_checked_once_for_as_long_as_it_is_the_users() -> None:
     asyncio.run(main())
 
 
-def test_a_wrong_password_is_checked_once_and_so_is_a_name_that_no_user_has() -> None:
+def test_wrong_password_and_unknown_user_are_checked_once() -> None:
     async def main() -> None:
         made, checks = logins()
         known = rights(ada="first-one")
@@ -82,7 +82,7 @@ def test_a_wrong_password_is_checked_once_and_so_is_a_name_that_no_user_has() ->
     asyncio.run(main())
 
 
-def test_a_flood_of_wrong_passwords_leaves_room_for_others() -> None:
+def test_flood_of_wrong_passwords_does_not_starve_other_users() -> None:
     async def main() -> None:
         made, checks = logins()
         known = rights(ada="first-one", bo="other-one")
@@ -101,7 +101,7 @@ def test_a_flood_of_wrong_passwords_leaves_room_for_others() -> None:
     asyncio.run(main())
 
 
-def test_a_flood_of_changed_passwords_holds_up_a_login_by_one_check() -> None:
+def test_flood_of_password_changes_delays_login_by_one_check() -> None:
     async def main() -> None:
         _, checks = logins()
         clock = SimpleNamespace(now_ms=lambda: 0, monotonic_s=lambda: 0.0)
@@ -121,7 +121,7 @@ def test_a_flood_of_changed_passwords_holds_up_a_login_by_one_check() -> None:
     asyncio.run(main())
 
 
-def test_a_password_that_was_changed_while_it_was_checked_is_old() -> None:
+def test_password_changed_during_check_is_rejected() -> None:
     async def main() -> None:
         made, checks = logins()
         known: Any = SimpleNamespace(now=rights(ada="first-one"))
@@ -137,9 +137,9 @@ def test_a_password_that_was_changed_while_it_was_checked_is_old() -> None:
     asyncio.run(main())
 
 
-def test_what_clients_send() -> None:
+def test_credential_formats() -> None:
     token = b64encode("ada:her pass:wörd".encode()).decode()
-    plain = "ada:her pass:wörd".encode().decode("latin-1")  # as headers are read
+    plain = "ada:her pass:wörd".encode().decode("latin-1")  # headers are decoded as Latin-1
     for sent in (token, f"Basic {token}", f"basic {token}", f"Bearer {plain}"):
         assert tuple(credential_of(sent)) == ("ada", "her pass:wörd")
     assert "pass" not in repr(credential_of(token))

@@ -1,4 +1,4 @@
-"""Rules of passwords and of users' names."""
+"""Validation of passwords and user names."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from elanus.access.policy import FIRST_POLICY
 from elanus.model.errors import BadParameterError
 
 
-def test_a_hash_matches_its_password_alone() -> None:
+def test_hash_matches_only_its_password() -> None:
     kept = hashed("büro-1", bytes(range(240, 256)))
     assert matches("büro-1", kept)
     assert not any(matches(other, kept) for other in ("buro-1", "", "büro-1\0", "büro-1" * 20))
     assert not matches("", "")
 
 
-def test_what_a_backup_may_hold_can_be_checked() -> None:
+def test_hash_formats_accepted_from_backups() -> None:
     kept = hashed("secret", bytes(16))
     assert is_hash(kept)
     for head in ("$2a$04$", "$2b$04$", "$2y$04$"):
@@ -28,7 +28,7 @@ def test_what_a_backup_may_hold_can_be_checked() -> None:
     assert not any(map(is_hash, ("", "secret", kept[:-1], f"{kept}.", kept.replace("$10$", "$31$"), f"{kept}\n")))
 
 
-def test_root_begins_with_the_password_of_milvus() -> None:
+def test_root_starts_with_milvus_default_password() -> None:
     assert matches("Milvus", FIRST_POLICY.users[0].password_hash)
 
 
@@ -42,11 +42,11 @@ def test_passwords_have_between_6_and_72_bytes() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "0", "n@me", "h h", "_x", "a" * 33, "é", "a\n"])
-def test_names_of_users_that_are_refused(name: str) -> None:
+def test_invalid_user_names_are_rejected(name: str) -> None:
     with pytest.raises(BadParameterError, match="invalid parameter"):
         check_user_name(name)
 
 
-def test_names_of_users_that_are_taken() -> None:
+def test_valid_user_names_are_accepted() -> None:
     for name in ("a", "Ada-1_x.y", "a" * 32):
         check_user_name(name)

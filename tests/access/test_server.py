@@ -1,4 +1,4 @@
-"""`elanus serve --access` as its users meet it."""
+"""End-to-end tests of `elanus serve --access`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Serve = Callable[..., LocalServer]
 
 
 def told(address: str, path: str, user: str = "", **body: object) -> tuple[int, str]:
-    """Status and answer of a REST call."""
+    """Return the status and body of a REST call."""
     connection = http.client.HTTPConnection(address, timeout=60)
     headers = {"Authorization": f"Bearer {user}"} if user else {}
     connection.request("POST", f"/v2/vectordb/{path}", json.dumps(body), headers)
@@ -40,7 +40,7 @@ def password_file(tmp_path: Path) -> str:
     return f"access.root_password_file={path}"
 
 
-def test_who_is_let_in_and_for_how_long(serve: Serve, password_file: str) -> None:
+def test_login_and_revocation_end_to_end(serve: Serve, password_file: str) -> None:
     server = serve("--access", "--set", password_file, "--log-level", "debug", "--metrics-port", "0")
     root, said = f"root:{ROOT}", []
     for user, status in (("", 401), ("root:Milvus", 401), (f"root:{WRONG}", 401), (WRONG, 401), (root, 200)):
@@ -90,12 +90,12 @@ def test_who_is_let_in_and_for_how_long(serve: Serve, password_file: str) -> Non
             assert written not in everything
 
 
-def test_a_port_for_others_does_not_open_with_the_password_that_everybody_knows(serve: Serve) -> None:
+def test_non_loopback_address_requires_custom_root_password(serve: Serve) -> None:
     with pytest.raises(StartRefusedError, match=r"access\.root_password_file.*ELANUS_ROOT_PASSWORD"):
         serve("--access", "--host", "192.0.2.1")  # an address that no machine has
 
 
-def test_a_password_file_that_is_wrong_ends_the_start(serve: Serve, tmp_path: Path) -> None:
+def test_invalid_password_file_fails_startup(serve: Serve, tmp_path: Path) -> None:
     path = tmp_path / "password"
     for text, why in (("", "first line is empty"), ("short\n", "length")):
         path.write_text(text)

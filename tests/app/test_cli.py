@@ -1,4 +1,4 @@
-"""The `elanus` command as a user meets it: real processes, one line per refusal, clean ends."""
+"""The `elanus` command, run as real processes: one-line errors and clean exits."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support import servers
 
 Serve = Callable[..., Any]
 
-# Nothing of these is needed by a server at rest; each costs start-up time and memory.
+# An idle server needs none of these, and each costs startup time and memory.
 HEAVY = (
     *("pandas", "pymilvus", "numba", "tantivy", "shapely", "icu", "icu4py", "uvicorn", "obstore", "pydantic", "rich"),
     "grpc",
@@ -49,12 +49,12 @@ end("settings")
 end("rebuild", "--meta", "x", "--store", "y")
 end("settings", output=writing)
 """
-"""How three commands end, in copies of a process that has loaded them."""
+"""Checks how three commands exit, each in a fork of a process that has imported them."""
 PSS_BYTES_MAX = 150 * 1024 * 1024
 
 
 class Empty(BaseHTTPRequestHandler):
-    """A store without objects."""
+    """An empty object store."""
 
     def do_HEAD(self) -> None:
         self.send_response(404)
@@ -94,15 +94,15 @@ def test_an_option_means_the_same_everywhere() -> None:
             (action.dest, str(action.help).split(" (default: ")[0])
             for command_parser in commands.choices.values()
             for action in command_parser._actions
-            if flag in action.option_strings and "." in action.dest  # Elsewhere it stands for something else.
+            if flag in action.option_strings and "." in action.dest  # Elsewhere the flag has another meaning.
         ]
         assert told and set(told) == {(setting, text)}, flag
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("variable", ["http_proxy", "ALL_PROXY"])
-def test_a_proxy_is_not_asked_for_what_is_on_this_machine(monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
-    """An object store here, as a role of the command would reach it."""
+def test_loopback_requests_bypass_http_proxy(monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    """Accesses a local object store the way a role would."""
     stores = pytest.importorskip("obstore.store", reason="pip install 'elanus[cluster]'")
     with HTTPServer(("127.0.0.1", 0), Empty) as server, socket.create_server(("127.0.0.1", 0)) as proxy:
         threading.Thread(target=server.handle_request, daemon=True).start()
@@ -126,8 +126,8 @@ def test_version_and_settings() -> None:
 
 
 @pytest.mark.slow
-def test_exit_codes_outlive_a_dying_library_and_a_reader_who_leaves() -> None:
-    """obstore's threads may still touch Python objects when the last call has been answered."""
+def test_exit_codes_survive_library_threads_and_broken_pipe() -> None:
+    """obstore's threads may still touch Python objects after the last call has returned."""
     ended = subprocess.run([sys.executable, "-W", "ignore", "-c", ENDINGS], capture_output=True, text=True)
     settings, refused, left = (line for line in ended.stderr.splitlines() if line.startswith("code "))
     assert (settings, left) == ("code 0", "code 1") and int(refused.removeprefix("code ")) > 0, ended.stderr
@@ -153,7 +153,7 @@ def test_wrong_settings_are_refused_by_name(flags: list[str], words: str) -> Non
 
 
 @pytest.mark.slow
-def test_the_second_server_on_a_folder_is_refused(serve: Serve, tmp_path: Path) -> None:
+def test_second_server_on_same_directory_is_rejected(serve: Serve, tmp_path: Path) -> None:
     first = serve()
     ended = servers.elanus("serve", "--data", str(first.folder), "--port", "0", "--metrics-port", "-1")
     assert ended.returncode == 3
@@ -182,7 +182,7 @@ def test_a_port_of_another_program_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_sigterm_ends_it_cleanly_and_the_folder_opens_again(serve: Serve) -> None:
+def test_sigterm_stops_cleanly_and_store_reopens(serve: Serve) -> None:
     for _ in range(2):
         server = serve()
         begun = time.monotonic()
@@ -192,7 +192,7 @@ def test_sigterm_ends_it_cleanly_and_the_folder_opens_again(serve: Serve) -> Non
 
 
 @pytest.mark.slow
-def test_a_wide_address_warns(serve: Serve) -> None:
+def test_listening_on_all_interfaces_warns(serve: Serve) -> None:
     assert "warning: 0.0.0.0" in serve("--host", "0.0.0.0").errors()
 
 
@@ -209,11 +209,11 @@ def test_probes_of_a_real_server(serve: Serve) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_at_rest_is_light(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_server_imports_little_and_uses_little_memory(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
     server = serve("--metrics-port", "0")
     modules = {line.rpartition("|")[2].strip() for line in server.errors().splitlines()}
-    # A library that is there has loaded modules of its own; one that was only looked for has not.
+    # An imported library has loaded submodules; one that was only probed for has not.
     imported = {module.partition(".")[0] for module in modules if "." in module}
     assert "elanus" in imported
     assert not imported & set(HEAVY)

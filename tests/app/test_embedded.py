@@ -1,4 +1,6 @@
-"""`elanus.connect`: a helper comes, serves any number of processes, survives kill -9 without loss, and goes."""
+"""`elanus.connect`: the embedded server starts on demand, serves many processes, survives kill -9 and exits
+when idle.
+"""
 
 from __future__ import annotations
 
@@ -57,14 +59,14 @@ def short_lives(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    # Not below tmp_path, whose name is too long for a socket.
+    # The path of tmp_path is too long for a Unix socket.
     with tempfile.TemporaryDirectory(prefix="elanus-", dir="/tmp", ignore_cleanup_errors=True) as socket_dir:
         monkeypatch.setenv("ELANUS_RUNTIME_DIR", socket_dir)
         path = tmp_path / "demo.db"
         yield path
         gc.collect()
         for link in embedded._addressed.values():
-            link.close()  # it would start helpers as long as this process lives
+            link.close()  # otherwise it would keep restarting the server
         embedded._addressed.clear()
         with contextlib.suppress(OSError, ValueError):
             os.kill(helper_pid(path), signal.SIGKILL)
@@ -102,7 +104,7 @@ def make_notes(client: Any) -> None:
     client.create_collection("notes", dimension=2, metric_type="L2", consistency_level="Strong")
 
 
-def test_rows_are_there_after_the_helper_left(folder: Path) -> None:
+def test_rows_persist_after_embedded_server_exits(folder: Path) -> None:
     client = elanus.connect(folder)
     make_notes(client)
     client.insert("notes", rows(0, 10))
@@ -116,7 +118,7 @@ def test_rows_are_there_after_the_helper_left(folder: Path) -> None:
     client.close()
 
 
-def test_a_client_that_is_let_go_does_not_keep_the_helper(folder: Path) -> None:
+def test_garbage_collected_client_does_not_keep_server_alive(folder: Path) -> None:
     client = elanus.connect(folder)
     pid = helper_pid(folder)
     del client
@@ -124,7 +126,7 @@ def test_a_client_that_is_let_go_does_not_keep_the_helper(folder: Path) -> None:
     assert eventually(lambda: is_gone(pid))
 
 
-def test_a_killed_helper_is_started_again_by_the_next_call(folder: Path) -> None:
+def test_killed_server_is_restarted_by_next_call(folder: Path) -> None:
     client = elanus.connect(folder)
     make_notes(client)
     for start in range(0, 50, 10):
@@ -165,8 +167,8 @@ def test_no_acknowledged_row_is_lost_and_no_write_is_repeated(folder: Path) -> N
     client.close()
 
 
-def test_a_folder_that_was_deleted_is_a_new_store(folder: Path) -> None:
-    """Though the helper of the old one may still be there."""
+def test_deleted_directory_becomes_a_new_store(folder: Path) -> None:
+    """The old store's server may still be running."""
     client = elanus.connect(folder)
     make_notes(client)
     client.close()
@@ -179,29 +181,29 @@ def test_a_folder_that_was_deleted_is_a_new_store(folder: Path) -> None:
     client.close()
 
 
-def test_many_processes_share_one_helper(folder: Path) -> None:
+def test_many_processes_share_one_embedded_server(folder: Path) -> None:
     subprocess.run([sys.executable, "-c", THREE_PROCESSES, str(folder)], check=True, timeout=60)
     client = elanus.connect(folder)
     assert count(client) == 300
     client.close()
 
 
-def test_a_served_folder_is_refused(folder: Path, serve: Callable[..., Any]) -> None:
+def test_directory_of_running_server_is_rejected(folder: Path, serve: Callable[..., Any]) -> None:
     server = serve(folder=folder)
     with pytest.raises(InUseError, match=str(server.process.pid)):
         elanus.connect(folder)
 
 
-def test_what_is_no_store_of_ours_is_refused(folder: Path) -> None:
-    """What it may be is the business of `test_folders`."""
+def test_path_that_is_not_a_store_is_rejected(folder: Path) -> None:
+    """`server/test_data_directory.py` covers the different kinds of path."""
     folder.write_text("a letter")
     for asked in (elanus.connect, elanus.address):
         with pytest.raises(StorageError, match="is a file"):
             asked(folder)
 
 
-def test_an_address_serves_whoever_makes_a_client_of_it(folder: Path) -> None:
-    """The same for every way to spell the folder, and in every process."""
+def test_address_works_with_any_client(folder: Path) -> None:
+    """The address is the same for every spelling of the directory and in every process."""
     found = elanus.address(folder)
     assert found.startswith("unix:/")
     assert elanus.address(f"{folder.parent}/./{folder.name}") == found
@@ -214,7 +216,7 @@ def test_an_address_serves_whoever_makes_a_client_of_it(folder: Path) -> None:
         one.close()
 
 
-def test_the_helper_of_an_address_lives_as_long_as_who_asked(folder: Path) -> None:
+def test_server_lives_as_long_as_process_that_requested_address(folder: Path) -> None:
     program = "import sys, elanus; print(elanus.address(sys.argv[1]), flush=True); sys.stdin.read()"
     asking = subprocess.Popen(
         [sys.executable, "-c", program, str(folder)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -228,7 +230,7 @@ def test_the_helper_of_an_address_lives_as_long_as_who_asked(folder: Path) -> No
     assert eventually(lambda: is_gone(pid))
 
 
-def test_a_killed_helper_comes_back_at_its_address(folder: Path) -> None:
+def test_killed_server_restarts_at_same_address(folder: Path) -> None:
     client = pymilvus.MilvusClient(uri=elanus.address(folder))
     make_notes(client)
     client.insert("notes", rows(0, 10))
@@ -237,17 +239,17 @@ def test_a_killed_helper_comes_back_at_its_address(folder: Path) -> None:
         try:
             return count(client) == 10
         except pymilvus.MilvusException:
-            return False  # what pymilvus says at once while nobody listens
+            return False  # pymilvus fails immediately while the server is down
 
     os.kill(helper_pid(folder), signal.SIGKILL)
     assert eventually(is_whole)
     client.close()
 
 
-def test_many_rows_of_a_file_are_handed_over_and_are_those_that_would_be_sent(
+def test_bulk_import_of_table_matches_plain_inserts(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where numbers are whole, or missing, in one part of the file and not in another."""
+    """Includes numbers that are integers, or missing, in only some batches of the file."""
     monkeypatch.setattr(file_readers, "_BATCH_ROWS", 3)
     table = tmp_path / "table.jsonl"
     values: list[Any] = [1, 2, 3, 4.5, None, 6, None, None, None, 10, (1 << 53) + 1, 12, 13.5]

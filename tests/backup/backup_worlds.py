@@ -1,4 +1,4 @@
-"""Backups of worlds in virtual time: without a network between the command's half and the server's."""
+"""Backup helpers in virtual time, with the command and the server in one process."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def server_of(world: World) -> Backups:
 
 
 def silent(text: str) -> None:
-    """Nobody reads it."""
+    """Discard progress output."""
 
 
 async def take(world: World, target: ObjectStore) -> Backup:
-    """As the command does, which asks again what is refused for now."""
+    """Take a backup, retrying transient errors as the command does."""
     while True:
         try:
             return (await back_up(world.process.runtime, server_of(world), target, silent)).backup
@@ -46,7 +46,7 @@ async def bring_back(
     name: str = "",
     access: bool = False,
 ) -> None:
-    """Restore a backup, perhaps only these collections of the default database, by new names."""
+    """Restore a backup, optionally only these collections of the default database, under new names."""
     wanted: dict[Name, Name] = {("default", old): ("default", new) for old, new in (names or {}).items()}
     runtime: Runtime = world.process.runtime
     server = server_of(world) if isinstance(world, World) else server_of_cluster(world)
@@ -54,14 +54,14 @@ async def bring_back(
 
 
 def server_of_cluster(world: ClusterWorld) -> Backups:
-    """Reaches whichever coordinator leads, as a proxy does."""
+    """Return a backup client that finds the leading coordinator, as a proxy does."""
     runtime = world.process.runtime
     transport = world.network.transport(world.tasks, runtime.random.token(), codec=True)
     return StoredFiles(runtime, active_coordinator(runtime.clock, world.meta, transport), world.objects)
 
 
 async def check_no_leftovers(world: World, kept_s: float = KEPT_S) -> None:
-    """After all that is kept has ended, every file is named by a shard's manifest or by the one before."""
+    """Wait for all pins to expire, then assert that every file is in a shard's current or previous manifest."""
     await world.sleep(kept_s + 3 * LOOK_S)
     await world.settle()
     process = world.process

@@ -1,4 +1,4 @@
-"""Buckets as places of snapshots, backups and tables, as a real store of S3 has them."""
+"""Snapshots, backups and tables stored in a bucket of a real S3 server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ JOB_S_MAX = 60.0
 
 @pytest.fixture(scope="module")
 def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Its URL. Every process of the tests can reach it."""
+    """Yield the URL of a bucket that every test process can reach."""
     pytest.importorskip("obstore", reason="needs obstore: pip install 'elanus[cluster]'")
     service = start_minio(tmp_path_factory.mktemp("bucket"))
     with pytest.MonkeyPatch.context() as patch:
@@ -54,7 +54,7 @@ def _ended(uri: str, path: str, job_id: int) -> Any:
     raise AssertionError(f"{path}: job {job_id} takes too long")
 
 
-def test_snapshots_and_backups_go_to_a_bucket_and_come_back(bucket: str, serve: Serve, tmp_path: Path) -> None:
+def test_snapshots_and_backups_round_trip_through_bucket(bucket: str, serve: Serve, tmp_path: Path) -> None:
     server = serve("--set", f"storage.places={bucket}/shared")
     client = MilvusClient(server.uri)
     client.create_collection("notes", dimension=2, metric_type="L2", consistency_level="Strong")
@@ -84,7 +84,7 @@ def test_snapshots_and_backups_go_to_a_bucket_and_come_back(bucket: str, serve: 
     other.close()
 
 
-def test_tables_go_to_a_bucket_and_come_back(bucket: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tables_round_trip_through_bucket(bucket: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder, local, film = str(tmp_path / "films.db"), tmp_path / "films.csv", f"{bucket}/all tables/year=2024/films.csv"
     local.write_text("id,title\n1,Alien\n2,Ran\n")
     wrong, elsewhere = f"{bucket}/films.txt", "s3://elsewhere/films.csv"

@@ -1,4 +1,4 @@
-"""`elanus backup`, `elanus backups` and `elanus restore`, from a server to a folder and from there to another."""
+"""`elanus backup`, `elanus backups` and `elanus restore`, from one server through a directory to another."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Serve = Callable[..., LocalServer]
 
 
 @pytest.mark.extended
-def test_a_store_goes_to_a_folder_and_comes_back_elsewhere(serve: Serve, tmp_path: Path) -> None:
+def test_backup_is_restored_into_another_store(serve: Serve, tmp_path: Path) -> None:
     place, server = str(tmp_path / "backups"), serve()
     client = MilvusClient(server.uri)
     client.create_collection("notes", dimension=2, metric_type="L2")
@@ -45,7 +45,7 @@ def test_a_store_goes_to_a_folder_and_comes_back_elsewhere(serve: Serve, tmp_pat
 
 
 @pytest.mark.extended
-def test_commands_go_on_when_the_server_is_killed(tmp_path: Path) -> None:
+def test_commands_resume_after_server_is_killed(tmp_path: Path) -> None:
     place, port = str(tmp_path / "backups"), free_port()
     server = LocalServer(tmp_path / "store", "--port", str(port)).wait_ready()
     client = MilvusClient(server.uri)

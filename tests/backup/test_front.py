@@ -1,4 +1,4 @@
-"""What comes over HTTP is refused in words when it is no backup's or restore's, and changes nothing."""
+"""Invalid backup and restore requests over HTTP get a clear error and have no effect."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from elanus.wire.serving.backup_http import PATHS, BackupFront
 from tests.backup.backup_worlds import server_of
 
 
-def test_requests_that_are_none() -> None:
+def test_invalid_requests_are_rejected() -> None:
     async def scenario(world: World) -> None:
         process = world.process
         calls = Calls(world.proxy, process.runtime, report=unexpected, observe=lambda *_: None)

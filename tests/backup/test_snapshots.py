@@ -1,4 +1,4 @@
-"""Snapshots of collections: kept until they are dropped, restored by a job that goes on after any death."""
+"""Collection snapshots are retained until dropped, and restored by a job that survives crashes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from elanus.testing.harness.standalone import Options, World, play
 from tests.backup.backup_worlds import bring_back, check_no_leftovers
 
 SHORT_S = 5.0
-"""How long things are kept here that are kept for hours elsewhere."""
+"""Replaces retention periods that are normally hours long."""
 ONE = SnapshotRequest(collection="c", name="one")
 
 
@@ -76,7 +76,7 @@ def _play(scenario: Any, seed: int = 0) -> None:
     play(scenario, Options(codec=True), seed=seed)
 
 
-def test_a_snapshot_outlives_what_becomes_of_its_collection() -> None:
+def test_snapshot_survives_changes_to_its_collection() -> None:
     async def scenario(world: World) -> None:
         client, proxy = Client(world), world.proxy
         await client.create(shard_count=2)
@@ -109,7 +109,7 @@ def test_a_snapshot_outlives_what_becomes_of_its_collection() -> None:
 
 
 @pytest.mark.slow
-def test_a_restore_of_a_snapshot_goes_on_after_a_crash() -> None:
+def test_snapshot_restore_resumes_after_crash() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2)
@@ -129,7 +129,7 @@ def test_a_restore_of_a_snapshot_goes_on_after_a_crash() -> None:
     _play(scenario)
 
 
-def test_a_snapshot_leaves_the_store_as_a_backup_and_comes_back() -> None:
+def test_snapshot_is_exported_as_backup_and_restored() -> None:
     async def scenario(world: World) -> None:
         client, proxy = Client(world), world.proxy
         await client.create(shard_count=2)
@@ -166,7 +166,7 @@ def test_a_snapshot_leaves_the_store_as_a_backup_and_comes_back() -> None:
 
 
 @pytest.mark.slow
-def test_an_export_goes_on_after_a_crash() -> None:
+def test_export_resumes_after_crash() -> None:
     async def scenario(world: World) -> None:
         client = Client(world)
         await client.create(shard_count=2)
@@ -194,6 +194,6 @@ def test_an_export_goes_on_after_a_crash() -> None:
     _play(scenario)
 
 
-def test_whatever_stands_in_a_foreign_file_is_its_own_fault() -> None:
+def test_errors_from_external_file_are_blamed_on_that_file() -> None:
     with pytest.raises(BadParameterError, match="a bundle is inconsistent"), blaming("a bundle"):
-        np.uint64(-5)  # a time of a deletion, say
+        np.uint64(-5)  # such as a negative delete timestamp

@@ -1,4 +1,4 @@
-"""A real server with one collection of known rows, raw requests to it, and the proof that nothing changed."""
+"""A real server with one collection of known rows, raw request builders, and a check that nothing changed."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CALL_S_MAX = 30.0
 
 
 def known_rows() -> list[dict[str, Any]]:
-    """What the collection holds before, during and after."""
+    """Return the rows that the collection must always hold."""
     return [
         {
             "pk": at,
@@ -36,7 +36,7 @@ def known_rows() -> list[dict[str, Any]]:
 
 
 def make_schema(client: MilvusClient) -> Any:
-    """Its schema."""
+    """Return the collection's schema."""
     schema = client.create_schema(auto_id=False, enable_dynamic_field=True)
     schema.add_field("pk", DataType.INT64, is_primary=True)
     schema.add_field("text", DataType.VARCHAR, max_length=TEXT_MAX)
@@ -49,14 +49,14 @@ def make_schema(client: MilvusClient) -> Any:
 
 @dataclass
 class World:
-    """The server as a client sees it, by pymilvus and by raw requests."""
+    """Access to the server through pymilvus and raw requests."""
 
     uri: str
     client: MilvusClient = field(init=False)
     channel: grpc.Channel = field(init=False)
     stub: Any = field(init=False)
     seen: str = field(init=False)
-    """The fingerprint when it was last looked at."""
+    """The last observed fingerprint."""
 
     def __post_init__(self) -> None:
         self.client = MilvusClient(self.uri, timeout=CALL_S_MAX)
@@ -65,7 +65,7 @@ class World:
         self.stub = milvus_pb2_grpc.MilvusServiceStub(self.channel)
 
     def fill(self) -> None:
-        """Make the collection, with rows in a sealed segment and in the growing one, and a collection not loaded."""
+        """Create the collection, with sealed and growing rows, and a second one that is not loaded."""
         params = self.client.prepare_index_params()
         params.add_index("vector", index_type="HNSW", metric_type="L2", params={"M": 8, "efConstruction": 64})
         self.client.create_collection(COLLECTION, schema=make_schema(self.client), index_params=params)
@@ -81,16 +81,16 @@ class World:
         self.channel.close()
 
     def call(self, verb: str, request: Any) -> Any:
-        """A raw call; its response."""
+        """Make a raw call and return its response."""
         return getattr(self.stub, verb)(request, timeout=CALL_S_MAX)
 
     def send_bytes(self, verb: str, data: bytes) -> bytes:
-        """A raw call with these bytes."""
+        """Make a raw call with these bytes."""
         method = self.channel.unary_unary(f"/milvus.proto.milvus.MilvusService/{verb}")
         return bytes(method(data, timeout=CALL_S_MAX))
 
     def fingerprint(self) -> str:
-        """Everything a client can see of the store: rows, counts, a search, collections, indexes, partitions."""
+        """Summarize all client-visible state: rows, counts, a search, collections, indexes and partitions."""
         strong = {"consistency_level": "Strong"}
         rows = self.client.query(COLLECTION, "pk >= -9223372036854775808", output_fields=["*"], limit=16384, **strong)
         count = self.client.query(COLLECTION, "", output_fields=["count(*)"], **strong)[0]["count(*)"]
@@ -116,7 +116,7 @@ def _plain(value: Any) -> str:
 
 
 def field_data(name: str, kind: DataType, **parts: Any) -> schema_pb2.FieldData:
-    """One column of an insert."""
+    """Build one column of an insert."""
     data = schema_pb2.FieldData(field_name=name, type=int(kind))
     for part, value in parts.items():
         if part == "is_dynamic":
@@ -127,14 +127,14 @@ def field_data(name: str, kind: DataType, **parts: Any) -> schema_pb2.FieldData:
 
 
 def scalars(name: str, kind: DataType, part: str, values: Any) -> schema_pb2.FieldData:
-    """A scalar column."""
+    """Build a scalar column."""
     data = schema_pb2.FieldData(field_name=name, type=int(kind))
     getattr(data.scalars, part).data.extend(values)
     return data
 
 
 def vector_column(values: Any, dim: int = DIM, name: str = "vector") -> schema_pb2.FieldData:
-    """A float vector column from a flat list."""
+    """Build a float vector column from a flat list."""
     data = schema_pb2.FieldData(field_name=name, type=int(DataType.FLOAT_VECTOR))
     data.vectors.dim = dim
     data.vectors.float_vector.data.extend(values)
@@ -142,7 +142,7 @@ def vector_column(values: Any, dim: int = DIM, name: str = "vector") -> schema_p
 
 
 def columns(count: int = 2, first: int = 5000) -> dict[str, schema_pb2.FieldData]:
-    """Right columns of `count` new rows, by field."""
+    """Return valid columns for `count` new rows, by field."""
     arrays = [schema_pb2.ScalarField(long_data=schema_pb2.LongArray(data=[1, 2])) for _ in range(count)]
     numbers = schema_pb2.FieldData(field_name="numbers", type=int(DataType.ARRAY))
     numbers.scalars.array_data.data.extend(arrays)
@@ -158,21 +158,21 @@ def columns(count: int = 2, first: int = 5000) -> dict[str, schema_pb2.FieldData
 
 
 def insert_request(changed: dict[str, Any] | None = None, count: int = 2, **fields: Any) -> milvus_pb2.InsertRequest:
-    """A right insert with some columns changed (None: left out) and fields of the request set."""
+    """Build a valid insert, with some columns replaced (None: omitted) and request fields set."""
     made = columns(count) | (changed or {})
     named = {"collection_name": COLLECTION, "num_rows": count, "hash_keys": [0] * count} | fields
     return milvus_pb2.InsertRequest(fields_data=[one for one in made.values() if one is not None], **named)
 
 
 def upsert_request(changed: dict[str, Any] | None = None, count: int = 2, **fields: Any) -> milvus_pb2.UpsertRequest:
-    """The same as an upsert."""
+    """Build an upsert, like `insert_request`."""
     made = columns(count) | (changed or {})
     named = {"collection_name": COLLECTION, "num_rows": count, "hash_keys": [0] * count} | fields
     return milvus_pb2.UpsertRequest(fields_data=[one for one in made.values() if one is not None], **named)
 
 
 def placeholder(queries: np.ndarray) -> bytes:
-    """A placeholder group of float vectors."""
+    """Build a placeholder group of float vectors."""
     value = common_pb2.PlaceholderValue(
         tag="$0", type=common_pb2.PlaceholderType.FloatVector, values=[row.astype("<f4").tobytes() for row in queries]
     )
@@ -182,7 +182,7 @@ def placeholder(queries: np.ndarray) -> bytes:
 def search_request(
     queries: Any = ((1.0, 2.0, 3.0, 4.0),), parameters: dict[str, str] | None = None, **fields: Any
 ) -> milvus_pb2.SearchRequest:
-    """A right search with parameters and fields changed; a parameter '' is left out."""
+    """Build a valid search, with parameters and fields overridden; a parameter of '' is omitted."""
     pairs = {"anns_field": "vector", "topk": "5", "metric_type": "L2", "params": "{}", "round_decimal": "-1"}
     pairs |= parameters or {}
     matrix = np.atleast_2d(np.array(queries, np.float32))
@@ -199,17 +199,17 @@ def search_request(
 
 
 def query_request(expression: str, parameters: dict[str, str] | None = None, **fields: Any) -> milvus_pb2.QueryRequest:
-    """A query."""
+    """Build a query."""
     named = {"collection_name": COLLECTION, "expr": expression, "output_fields": ["pk"]} | fields
     pairs = [common_pb2.KeyValuePair(key=k, value=v) for k, v in (parameters or {}).items()]
     return milvus_pb2.QueryRequest(query_params=pairs, use_default_consistency=True, **named)
 
 
 def status_of(response: Any) -> Any:
-    """The status in any response."""
+    """Return the status of any response."""
     return response if response.DESCRIPTOR.name == "Status" else response.status
 
 
 def float_bytes(*values: float) -> bytes:
-    """Little-endian float32."""
+    """Encode values as little-endian float32."""
     return struct.pack(f"<{len(values)}f", *values)

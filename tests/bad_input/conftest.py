@@ -1,4 +1,4 @@
-"""One real server for all of this folder, and the check that a test left nothing behind."""
+"""One real server for all tests in this directory, and a check that no test changed its data."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def shared_world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 
 @pytest.fixture
 def world(shared_world: World) -> Iterator[World]:
-    """The server, and proof that the test changed nothing."""
+    """Yield the server, then assert that the test changed nothing."""
     yield shared_world
     before, shared_world.seen = shared_world.seen, shared_world.fingerprint()
     assert shared_world.seen == before

@@ -1,5 +1,4 @@
-"""Bytes that are no requests, on the port and inside calls: they are refused, cost nobody else anything, and change
-nothing."""
+"""Malformed bytes, on the port and inside calls, are rejected without affecting other clients or the data."""
 
 from __future__ import annotations
 
@@ -36,7 +35,7 @@ MIB = 1024 * 1024
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes, length: int | None = None) -> bytes:
-    """An HTTP/2 frame, with a length that may lie."""
+    """Build an HTTP/2 frame, optionally with a false length."""
     size = len(payload) if length is None else length
     return struct.pack(">I", size)[1:] + bytes((kind, flags)) + struct.pack(">I", stream) + payload
 
@@ -68,14 +67,14 @@ def connection(world: World) -> Iterator[socket.socket]:
 
 @pytest.mark.parametrize("said", list(TALK.values()), ids=list(TALK))
 def test_garbage_on_the_port(world: World, said: bytes) -> None:
-    with connection(world) as sock, contextlib.suppress(OSError):  # the server may hang up in the middle
+    with connection(world) as sock, contextlib.suppress(OSError):  # the server may close the connection early
         sock.sendall(said)
         sock.shutdown(socket.SHUT_WR)
         while sock.recv(65536):
             pass
 
 
-def test_connections_that_say_nothing(world: World) -> None:
+def test_silent_connections_do_not_block_others(world: World) -> None:
     with contextlib.ExitStack() as stack:
         for number in range(200):
             sock = stack.enter_context(connection(world))
@@ -86,7 +85,7 @@ def test_connections_that_say_nothing(world: World) -> None:
 
 
 def test_connections_cut_in_the_middle_of_a_write(world: World) -> None:
-    """Half an insert, then a reset: gRPC never sees a whole message, so nothing is inserted."""
+    """Half an insert, then a reset: the message is never complete, so nothing is inserted."""
     body = insert_request(count=2).SerializeToString()
     message = b"\x00" + struct.pack(">I", len(body)) + body[: len(body) // 2]
     for _ in range(20):
@@ -114,7 +113,7 @@ REQUEST_ERRORS = {grpc.StatusCode.INTERNAL, grpc.StatusCode.INVALID_ARGUMENT}
 
 
 def damaged(data: bytes, dice: random.Random) -> bytes:
-    """Cut short, with bytes changed, or with something put in."""
+    """Randomly truncate the data, change bytes or insert bytes."""
     at = dice.randrange(len(data) + 1)
     match dice.randrange(4):
         case 0:
@@ -132,7 +131,7 @@ def damaged(data: bytes, dice: random.Random) -> bytes:
 
 @pytest.mark.parametrize("verb", list(VALID))
 def test_damaged_messages(world: World, verb: str) -> None:
-    """A damaged request is refused as no request or with a status of its own; never with 'internal error'."""
+    """A damaged request fails to parse or gets a specific status, never 'internal error'."""
     data, dice = VALID[verb].SerializeToString() or b"\x0a\x00", random.Random(f"{SEED} {verb}")
     for _ in range(150):
         sent = damaged(data, dice)
@@ -156,7 +155,7 @@ def test_text_that_is_not_utf8(world: World) -> None:
 
 
 class RefusedError(grpc.RpcError):
-    """A refusal by status counts as one by gRPC."""
+    """Presents an error status as a gRPC error."""
 
     def code(self) -> grpc.StatusCode:
         return grpc.StatusCode.INVALID_ARGUMENT
@@ -186,7 +185,7 @@ def test_a_call_that_does_not_exist(world: World) -> None:
 
 
 def test_a_batch_that_is_too_large(world: World) -> None:
-    """64 MiB is the most a request may have; it is refused before it is read into anything."""
+    """Requests are limited to 64 MiB, and a larger one is rejected before it is buffered."""
     with pytest.raises(grpc.RpcError) as caught:
         world.send_bytes("Insert", bytes(64 * MIB + 1))
     assert caught.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
@@ -194,7 +193,7 @@ def test_a_batch_that_is_too_large(world: World) -> None:
 
 
 def test_a_batch_that_is_too_large_for_pymilvus(world: World) -> None:
-    """It hands on what the server says of that."""
+    """pymilvus passes the server's message on."""
     row = known_rows()[0] | {"pk": 5000, "document": {"text": "x" * (66 * MIB)}}
     with pytest.raises((MilvusException, grpc.RpcError), match="larger than max"):
         world.client.insert(COLLECTION, [row], retry_times=1)
@@ -208,7 +207,7 @@ def test_metadata_that_is_garbage(world: World) -> None:
 
 
 def test_clients_that_hang_up(world: World) -> None:
-    """Calls cancelled at once and calls whose time is over: the server goes on."""
+    """The server survives cancelled and timed-out calls."""
     dice = random.Random(SEED)
     for _ in range(100):
         call = world.stub.Search.future(search_request(), timeout=dice.choice((0.0005, 0.002, 5)))

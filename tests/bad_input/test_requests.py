@@ -1,6 +1,6 @@
-"""Requests that no right client sends: each gets Milvus's code and a text that helps, and changes nothing.
+"""Invalid requests get Milvus's error code and a helpful message, and change nothing.
 
-Codes and texts are those of the wire contract; a tuple of codes stands where Milvus itself sends one or the other.
+Codes and texts follow the wire contract; a tuple of codes means that Milvus itself may send either.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Codes = int | tuple[int, ...]
 
 
 def refused(world: World, verb: str, request: Any, codes: Codes, text: str) -> None:
-    """The call is refused with one of the codes and the text."""
+    """Assert that the call fails with one of the codes and the text."""
     status = status_of(world.call(verb, request))
     wanted = codes if isinstance(codes, tuple) else (codes,)
     assert status.code in wanted, f"{status.code} {status.reason}"
@@ -421,12 +421,12 @@ def test_bad_indexes(world: World, request_: Any, codes: Codes, text: str) -> No
     refused(world, "CreateIndex", request_, codes, text)
 
 
-def test_index_of_a_loaded_field_stays(world: World) -> None:
+def test_index_of_loaded_field_cannot_be_dropped(world: World) -> None:
     request = milvus_pb2.DropIndexRequest(collection_name=COLLECTION, field_name="vector", index_name="vector")
     refused(world, "DropIndex", request, 1100, "vector index cannot be dropped on loaded collection")
 
 
-def test_a_moment_far_ahead(world: World) -> None:
+def test_guarantee_timestamp_far_ahead_is_rejected(world: World) -> None:
     request = query_request("pk > 1", guarantee_timestamp=2**63, consistency_level=4)
     request.use_default_consistency = False
     refused(world, "Query", request, 10001, "ahead of the cluster's time")

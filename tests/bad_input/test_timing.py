@@ -1,5 +1,7 @@
-"""Right requests at the wrong moment: dropping, creating and releasing what others write and read. Everyone gets an
-answer with a code of its own, never 'internal error', and what was acknowledged is what there is."""
+"""Races of drop, create and release with writes and reads.
+
+Every call gets a specific code, never 'internal error', and the data matches what was acknowledged.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ def rows(first: int, count: int) -> list[dict[str, Any]]:
 
 
 class Crowd:
-    """Threads with clients of their own, and the codes of what they were refused."""
+    """Threads with their own clients, and the error codes they received."""
 
     def __init__(self, world: World) -> None:
         self.uri = world.uri
@@ -84,8 +86,8 @@ def test_dropped_while_written_and_read(world: World) -> None:
     assert not world.client.has_collection("passing")
 
 
-def test_made_again_under_the_same_name(world: World) -> None:
-    """Every life of a name begins empty and holds what was acknowledged in it."""
+def test_recreated_under_the_same_name(world: World) -> None:
+    """Each recreated collection starts empty and holds only its own acknowledged rows."""
     crowd = Crowd(world)
     for life in range(5):
         world.client.create_collection("phoenix", dimension=DIM)
@@ -97,7 +99,7 @@ def test_made_again_under_the_same_name(world: World) -> None:
     assert not crowd.codes
 
 
-def test_made_by_many_at_once(world: World) -> None:
+def test_created_by_many_clients_concurrently(world: World) -> None:
     crowd = Crowd(world)
 
     def make(client: MilvusClient) -> None:

@@ -1,4 +1,4 @@
-"""Addresses that stay on this machine."""
+"""Loopback address detection and HTTP proxy exclusions."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from elanus.base.addresses import is_loopback, keep_direct
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.1.2.3", "::1", "[::1]"])
-def test_stays_here(host: str) -> None:
+def test_loopback_hosts(host: str) -> None:
     assert is_loopback(host)
 
 
 @pytest.mark.parametrize("host", ["", "0.0.0.0", "::", "10.0.0.1", "[2001:db8::1]", "example.org", "127.0.0.1.example"])
-def test_goes_out(host: str) -> None:
+def test_non_loopback_hosts(host: str) -> None:
     assert not is_loopback(host)
 
 
-def test_exceptions_of_the_user_stay() -> None:
+def test_existing_no_proxy_entries_are_kept() -> None:
     environment = {"http_proxy": "http://proxy:3128", "NO_PROXY": "corp.example, localhost"}
     keep_direct(environment)
     assert environment["no_proxy"] == environment["NO_PROXY"] == "corp.example,localhost,127.0.0.1,::1"
     assert environment["http_proxy"] == "http://proxy:3128"
 
 
-def test_a_user_without_any_proxy_keeps_it_so() -> None:
+def test_no_proxy_wildcard_is_unchanged() -> None:
     environment = {"no_proxy": "*"}
     keep_direct(environment)
     assert environment["no_proxy"] == "*"

@@ -1,4 +1,4 @@
-"""Whole numbers as clients spell them."""
+"""Parsing of integers sent by clients as strings."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from elanus.base.parse_int import whole_number
 
 
 @pytest.mark.parametrize("number", [0, 7, -7, 2**63 - 1, -(2**63)])
-def test_numbers_of_64_bits_are_read(number: int) -> None:
+def test_64_bit_integers_are_parsed(number: int) -> None:
     assert whole_number(str(number)) == number
 
 
 @pytest.mark.parametrize("text", ["", "-", "--1", "+1", "1.0", " 1", "1_0", "²", "٣", str(2**63), "9" * 5000])
-def test_other_texts_are_none(text: str) -> None:
+def test_non_integers_return_none(text: str) -> None:
     assert whole_number(text) is None

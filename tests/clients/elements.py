@@ -1,4 +1,4 @@
-"""Elements that are null, as pymilvus 3 writes and reads them, asserted: `python elements.py URI`."""
+"""Checks null array elements with pymilvus 3: `python elements.py URI`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROWS: list[dict[str, Any]] = [
 
 
 def filled(client: MilvusClient) -> None:
-    """Half of the rows are in files."""
+    """Fill the collection and flush half of the rows."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -56,7 +56,7 @@ def read(client: MilvusClient) -> None:
 
 
 def search(client: MilvusClient) -> None:
-    """A vector that is null is near to nothing."""
+    """Check that a null vector matches no search."""
     (hits,) = client.search(NAME, [[1.0, 0.0]], anns_field="clips[emb]", limit=9)
     assert [(hit["id"], hit["offset"], hit["distance"]) for hit in hits] == [(0, 0, 0.0), (3, 1, 2.0)]
     try:
@@ -68,7 +68,7 @@ def search(client: MilvusClient) -> None:
 
 
 def change(client: MilvusClient) -> None:
-    """What is left out of a struct is null, and so is a further part in all that are there."""
+    """Check that omitted sub-fields, and newly added ones in existing elements, are null."""
     row = {"id": 3, "clips": [{"n": 9}]}
     client.upsert(NAME, [row], partial_update=True, field_ops={"clips": FieldOp.path_replace("[1]")})
     client.add_collection_field(NAME, "clips[lang]", DataType.VARCHAR, max_length=9, nullable=True)

@@ -1,7 +1,7 @@
-"""What an everyday application does with pymilvus, asserted: `python everyday.py URI`.
+"""Checks typical application use of pymilvus: `python everyday.py URI`.
 
-A script of its own, so that any interpreter with any pymilvus can run it against one server: the ORM, the synchronous
-client and the asynchronous one.
+Covers the ORM and the synchronous and asynchronous clients. It is a standalone script so that any interpreter and
+pymilvus version can run it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ VECTORS = np.random.default_rng(0).random((ROWS, 8)).astype(np.float32)
 
 
 def use_orm(uri: str) -> None:
-    """The Collection API, two shards, string keys, arrays and JSON."""
+    """Exercise the Collection API with two shards, string keys, arrays and JSON."""
     connections.connect(uri=uri)
     fields = [
         FieldSchema("pk", DataType.VARCHAR, is_primary=True, max_length=64),
@@ -97,7 +97,7 @@ def _change_orm(collection: Collection) -> None:
 
 
 def use_client(uri: str) -> None:
-    """MilvusClient: quick set-up, several vector fields, partitions, every read, change and list."""
+    """Exercise `MilvusClient`: quick setup, several vector fields, partitions, and every read, write and listing."""
     client = MilvusClient(uri=uri)
     client.create_collection("quick", dimension=8, consistency_level="Strong")
     rows = [{"id": number, "vector": VECTORS[number].tolist(), "even": number % 2 == 0} for number in range(ROWS)]
@@ -125,7 +125,7 @@ def use_client(uri: str) -> None:
 
 
 async def use_async_client(uri: str) -> None:
-    """AsyncMilvusClient: many calls at once."""
+    """Exercise `AsyncMilvusClient` with concurrent calls."""
     client = AsyncMilvusClient(uri=uri)
     await client.create_collection("later", dimension=4, consistency_level="Strong")
     await client.insert("later", [{"id": number, "vector": [number, 1, 2, 3]} for number in range(100)])

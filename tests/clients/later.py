@@ -1,6 +1,6 @@
-"""What pymilvus 3 can ask of searches and merges, asserted: `python later.py URI`.
+"""Checks the search and compaction features of pymilvus 3: `python later.py URI`.
 
-A script of its own, so that the server may stand beside an older pymilvus.
+It is a standalone script so that the server's environment may have an older pymilvus.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ ROWS: list[dict[str, Any]] = [
 
 
 def filled(client: MilvusClient) -> str:
-    """Row k lies at distance k² from the query; half of the rows are in files."""
+    """Create a collection where row k is at distance k² from the query, and flush half of the rows."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -53,7 +53,7 @@ def filled(client: MilvusClient) -> str:
 
 
 def use_facets(client: MilvusClient, name: str) -> None:
-    """Of each brand and size the five nearest rows count."""
+    """Check facets that count the five nearest rows of each brand and size."""
     inner = SearchAggregation(
         ["size"], size=3, metrics={"sum": {"sum": "price"}}, top_hits=TopHits(2, [{"price": "desc"}])
     )
@@ -73,7 +73,7 @@ def use_facets(client: MilvusClient, name: str) -> None:
             own = groups.setdefault(row["brand"], {}).setdefault(row["size"], [])
             if len(own) < 5:
                 own.append(row)
-        # All have as many rows, and NULL comes last.
+        # The counts are equal, and NULL sorts last.
         brands = sorted((brand for brand in groups if brand), reverse=True)
         assert [bucket.key[0]["value"] for bucket in buckets] == [*brands, None]
         for bucket in buckets:
@@ -98,7 +98,7 @@ def use_facets(client: MilvusClient, name: str) -> None:
 
 
 def use_chains(client: MilvusClient, name: str) -> None:
-    """At each stage larger scores are better once they are written."""
+    """Check function chains; once a stage has written scores, larger is better."""
 
     def found(*chains: FunctionChain, limit: int = 10) -> list[tuple[int, float]]:
         hits = client.search(name, [[0.0, 0.0]], limit=limit, function_chains=list(chains))[0]
@@ -113,7 +113,7 @@ def use_chains(client: MilvusClient, name: str) -> None:
         hits = found(FunctionChain(stage).map("$score", dear))
         assert [score for _, score in hits] == sorted((score for _, score in hits), reverse=True)
         assert all(near[key] == score for key, score in hits)
-    # Distances are seen with the opposite sign, so that the nearest rows stay the best.
+    # Distances are negated, so that the nearest rows stay the best.
     same = FunctionChain(FunctionChainStage.L0_RERANK).map("$score", fn.round_decimal(col("$score"), decimal=0))
     assert found(same, limit=4) == [(0, 0.0), (1, -1.0), (2, -4.0), (3, -9.0)]
     merge = FunctionChain(FunctionChainStage.L2_RERANK).merge("weighted", weights=[0.0, 1.0])
@@ -123,7 +123,7 @@ def use_chains(client: MilvusClient, name: str) -> None:
 
 
 def use_packed_sets(client: MilvusClient, name: str) -> None:
-    """As filters of queries and deletes."""
+    """Check compressed sets as filters of queries and deletes."""
     members = {"ids": build_roaring_bitmap([3, 5, 299, 10**12])}
     found = client.query(name, "membership_match(id, {ids}, type=roaring)", filter_params=members)
     assert [row["id"] for row in found] == [3, 5, 299]
@@ -135,7 +135,7 @@ def use_packed_sets(client: MilvusClient, name: str) -> None:
 
 
 def use_compaction_tasks(client: MilvusClient, name: str) -> None:
-    """A merge that has just been made is among them."""
+    """Check that a completed merge is listed among the compaction tasks."""
     client.flush(name)
     job = client.compact(name)
     while client.get_compaction_state(job) != "Completed":

@@ -1,4 +1,4 @@
-"""Texts of any length, as pymilvus 3 asks for them, asserted: `python long_texts.py URI`."""
+"""Checks TEXT fields of any length with pymilvus 3: `python long_texts.py URI`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BODIES: dict[int, str | None] = {
 
 
 def filled(client: MilvusClient) -> str:
-    """Some rows in files, the others not."""
+    """Create a collection with sealed and growing rows."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -35,7 +35,7 @@ def filled(client: MilvusClient) -> str:
 
 
 def read(client: MilvusClient, name: str) -> None:
-    """By key, by words, by rank, and beside vectors."""
+    """Read texts by key, text match, BM25 and vector search."""
     found = {row["id"]: row["body"] for row in client.query(name, "id > 0", output_fields=["body"])}
     assert found == BODIES
     assert [row["id"] for row in client.query(name, "text_match(body, 'fox')")] == [1, 4]

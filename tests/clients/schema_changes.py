@@ -1,4 +1,4 @@
-"""How pymilvus 3 changes a schema, asserted: `python schema_changes.py URI`."""
+"""Checks schema changes with pymilvus 3: `python schema_changes.py URI`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def filled(client: MilvusClient) -> None:
 
 
 def drop_and_add(client: MilvusClient) -> None:
-    """Under its old name a field comes back empty, of another type."""
+    """Check that a dropped field's name can be reused with another type, and starts empty."""
     refused(client.drop_collection_field, "cannot drop primary key field: id", field_name="id")
     refused(client.drop_collection_field, "cannot drop the last vector field: v", field_name="v")
     refused(client.drop_collection_field, "field not found: nothing", field_name="nothing")
@@ -51,7 +51,7 @@ def drop_and_add(client: MilvusClient) -> None:
 
 
 def add_and_drop_structs(client: MilvusClient) -> None:
-    """Rows that are there have none."""
+    """Check that existing rows have no value in an added struct array."""
     clip = client.create_struct_field_schema()
     clip.add_field("start", DataType.INT64)
     clip.add_field("lang", DataType.VARCHAR, max_length=9)
@@ -68,7 +68,7 @@ def add_and_drop_structs(client: MilvusClient) -> None:
 
 
 def add_and_drop_a_function(client: MilvusClient) -> None:
-    """All rows are found by it, also those that were there."""
+    """Check that an added function covers all rows, including existing ones."""
     field = client.create_field_schema("words", DataType.SPARSE_FLOAT_VECTOR)
     function = Function("bm25", FunctionType.BM25, ["text"], ["words"])
     index = client.prepare_index_params("words", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
@@ -80,7 +80,7 @@ def add_and_drop_a_function(client: MilvusClient) -> None:
     client.release_collection("evolving")
     client.load_collection("evolving")
     found: list[int] = []
-    while len(found) < 2:  # rows that were there are filled in the background
+    while len(found) < 2:  # existing rows are backfilled in the background
         (hits,) = client.search("evolving", ["fox"], anns_field="words", limit=9)
         found = sorted(hit["id"] for hit in hits)
     assert found == [0, 2]

@@ -1,4 +1,4 @@
-"""The example application answers from the documents that it was given, and remembers them."""
+"""The example application answers questions from its documents and persists them."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ Never put the device into water."""
 
 
 def embedded(texts: Sequence[str]) -> np.ndarray:
-    """Vectors by letters: words that look alike are near."""
+    """Embed texts by their letters, so that similarly spelled words are near."""
     return np.array(
         [[1 + text.lower().count(letter) for letter in "abcdefghijklmnopqrstuvwxyz"] for text in texts], "f"
     )
 
 
 @pytest.mark.slow
-def test_documents_in_answers_out(tmp_path: Path) -> None:
+def test_example_answers_from_its_documents(tmp_path: Path) -> None:
     assert len(EXAMPLE.read_text().splitlines()) < 60
     answers = runpy.run_path(str(EXAMPLE))["Answers"]
     for _ in range(2):

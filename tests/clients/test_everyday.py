@@ -1,5 +1,4 @@
-"""Real clients do everyday work, and what only later ones can ask for: the installed pymilvus, and the one of another
-environment where one is named."""
+"""Runs the client scripts with the installed pymilvus and, if configured, with that of another environment."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ INTERPRETERS = [sys.executable, OTHER][: 1 + bool(OTHER)]
 
 @cache
 def is_later(interpreter: str) -> bool:
-    """Whether its pymilvus can ask for what came with Milvus 3."""
+    """Return whether the interpreter's pymilvus supports Milvus 3 features."""
     if interpreter == sys.executable:
         return hasattr(pymilvus, "FunctionChain")
     return not subprocess.run([interpreter, "-c", "from pymilvus import FunctionChain"], capture_output=True).returncode
@@ -45,7 +44,7 @@ def test_everyday_work(serve: Callable[..., Any], interpreter: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("interpreter", INTERPRETERS)
 @pytest.mark.parametrize("script", ["later.py", "long_texts.py", "updates.py"])
-def test_what_pymilvus_3_asks_for(serve: Callable[..., Any], interpreter: str, script: str) -> None:
+def test_pymilvus_3_features(serve: Callable[..., Any], interpreter: str, script: str) -> None:
     if not is_later(interpreter):
         pytest.skip("this pymilvus is older")
     run_script(interpreter, script, serve().uri)

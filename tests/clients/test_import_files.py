@@ -1,4 +1,4 @@
-"""An import as users of pymilvus do it: its bulk writer's files, its calls, and a server that is killed meanwhile."""
+"""Bulk import through pymilvus's bulk writer and import calls, with the server killed during the job."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROWS = 3000
 
 @pytest.mark.slow
 def test_files_of_the_bulk_writer(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
-    # Here: it takes a second to load.
+    # Imported here because it takes a second to load.
     from pymilvus.bulk_writer import BulkFileType, LocalBulkWriter, bulk_import, get_import_progress
 
     server = serve()

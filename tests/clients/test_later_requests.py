@@ -1,4 +1,4 @@
-"""What pymilvus 3 can ask for and Elanus does not serve is refused by name, and changes nothing."""
+"""Unsupported pymilvus 3 features are rejected by name and change nothing."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ REFUSED: dict[str, Callable[[MilvusClient], Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", REFUSED)
-def test_refusal(client: MilvusClient, what: str) -> None:
+def test_unsupported_feature_is_rejected(client: MilvusClient, what: str) -> None:
     with pytest.raises(MilvusException, match=rf"{what}.*: service unimplemented"):
         REFUSED[what](client)
     assert list(client.query("c", "id > 0", output_fields=["id", "vector", "price", "version"])) == ROWS
@@ -54,6 +54,6 @@ def test_refusal(client: MilvusClient, what: str) -> None:
 
 
 @pytest.mark.slow
-def test_row_policies_mean_nothing_where_there_are_none(client: MilvusClient) -> None:
+def test_row_level_security_options_are_ignored_without_policies(client: MilvusClient) -> None:
     assert len(client.query("c", "id > 0", rls_principal="alice", skip_rls=True)) == len(ROWS)
     assert len(client.search("c", [[0.0, 1.0]], rls_principal="alice")[0]) == len(ROWS)

@@ -1,4 +1,4 @@
-"""Schemas change under rows, and elements are null, as pymilvus 3 asks for it."""
+"""Online schema changes and null elements through pymilvus 3."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.clients.test_everyday import INTERPRETERS, is_later, run_script
 
 @pytest.mark.slow
 @pytest.mark.parametrize("interpreter", INTERPRETERS)
-def test_schemas_change_under_rows(serve: Callable[..., Any], interpreter: str) -> None:
+def test_online_schema_changes(serve: Callable[..., Any], interpreter: str) -> None:
     if not is_later(interpreter):
         pytest.skip("this pymilvus is older")
     uri = serve().uri

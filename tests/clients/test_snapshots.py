@@ -1,4 +1,4 @@
-"""Snapshots by the client of Milvus 3."""
+"""Collection snapshots through pymilvus 3."""
 
 from __future__ import annotations
 

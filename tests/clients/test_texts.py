@@ -1,4 +1,4 @@
-"""Texts in, ranked answers out: by pymilvus and by REST, alone and with vectors beside them."""
+"""Full-text and hybrid search through pymilvus and REST."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def found(hits: Any) -> list[str]:
     return [hit["entity"]["text"] for hit in hits[0]]
 
 
-def test_texts_are_found_by_their_words(client: MilvusClient) -> None:
+def test_full_text_search(client: MilvusClient) -> None:
     hits = client.search("texts", data=["foxes"], anns_field="terms", limit=3, output_fields=["text"])
     assert found(hits) == [TEXTS[2], TEXTS[0]]
     assert hits[0][0]["distance"] > hits[0][1]["distance"] > 0
@@ -66,7 +66,7 @@ def test_texts_are_found_by_their_words(client: MilvusClient) -> None:
         client.query("texts", filter="id > 0", output_fields=["terms"])
 
 
-def test_words_and_vectors_are_asked_together(client: MilvusClient) -> None:
+def test_hybrid_full_text_and_dense_search(client: MilvusClient) -> None:
     searches = [
         AnnSearchRequest(["a dog"], "terms", {"metric_type": "BM25"}, limit=4),
         AnnSearchRequest([[0.1, 1.0]], "vector", {"metric_type": "COSINE"}, limit=4),
@@ -76,7 +76,7 @@ def test_words_and_vectors_are_asked_together(client: MilvusClient) -> None:
 
 
 def test_near_duplicates_are_found_by_their_signatures(client: MilvusClient) -> None:
-    """A search finds those that share a band with the text, or all rows by how much they share."""
+    """A search returns the rows that share a band with the text, or all rows ranked by similarity."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("text", DataType.VARCHAR, max_length=999, enable_analyzer=True)
@@ -102,7 +102,7 @@ def test_near_duplicates_are_found_by_their_signatures(client: MilvusClient) -> 
     assert searched() == [(0, 1), (3, 1), near[1]]
 
 
-def test_rest_says_the_same(client: MilvusClient, uri: str) -> None:
+def test_rest_matches_pymilvus(client: MilvusClient, uri: str) -> None:
     hits = client.search("texts", data=["fox hills"], anns_field="terms", limit=3)
     body = {"collectionName": "texts", "data": ["fox hills"], "annsField": "terms", "limit": 3}
     answer = posted(uri, "entities/search", body)
@@ -137,8 +137,8 @@ def test_rest_says_the_same(client: MilvusClient, uri: str) -> None:
     assert [one["id"] for one in posted(uri, "entities/search", asked)["data"]] == [1]
 
 
-def test_long_texts_need_no_later_pymilvus(uri: str) -> None:
-    """By REST, whichever stands beside the server."""
+def test_text_fields_work_without_pymilvus_3(uri: str) -> None:
+    """Uses REST, so the installed pymilvus version does not matter."""
     schema = {
         "fields": [
             {"fieldName": "id", "dataType": "Int64", "isPrimary": True},

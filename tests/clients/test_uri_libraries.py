@@ -1,5 +1,7 @@
-"""Libraries that take nothing but a URI and make their own Milvus client of it: every way in which they do that works
-with `elanus.address`. The libraries themselves are tried where they are installed."""
+"""`elanus.address` works with libraries that take only a URI and create their own Milvus client.
+
+Each library is tested if it is installed.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +24,16 @@ TEXTS = ["a", "b", "c"]
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    # Not below tmp_path, whose name is too long for a socket.
+    # The path of tmp_path is too long for a Unix socket.
     with tempfile.TemporaryDirectory(prefix="elanus-", dir="/tmp", ignore_cleanup_errors=True) as runtime:
         monkeypatch.setenv("ELANUS_RUNTIME_DIR", runtime)
         yield tmp_path / "my.db"
 
 
 def add_alias(uri: str) -> None:
-    """What a library needs that mixes MilvusClient with pymilvus's older classes: current versions of pymilvus do not
-    share the connection between them."""
+    """Register an ORM connection for libraries that mix `MilvusClient` with the ORM classes; current pymilvus does not
+    share one between them.
+    """
     pymilvus.connections.connect(alias=pymilvus.MilvusClient(uri)._using, uri=uri)
 
 

@@ -1,6 +1,6 @@
-"""What pymilvus 3 can ask of an upsert, asserted: `python updates.py URI`.
+"""Checks the upsert features of pymilvus 3: `python updates.py URI`.
 
-A script of its own, so that the server may stand beside an older pymilvus.
+It is a standalone script so that the server's environment may have an older pymilvus.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NEWER = {"field": "version", "op": "gt"}
 
 
 def filled(client: MilvusClient) -> str:
-    """Rows 0 to 9 with version 5; half of them are in files."""
+    """Create rows 0 to 9 with version 5, and flush half of them."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -48,7 +48,7 @@ def stored(client: MilvusClient, name: str, *fields: str) -> dict[int, Any]:
 
 
 def use_conditions(client: MilvusClient, name: str) -> None:
-    """Sealed and growing rows, newer and older versions, and keys that are not there."""
+    """Check conditions on sealed and growing rows, with newer and older versions and missing keys."""
     batch = [{"id": key, "version": key} for key in (9, 2, 5, 6, 1)]
     told = client.upsert(name, batch, write_condition=NEWER)
     assert (told["ids"], told["succ_index"], told["upsert_count"]) == ([9, 6], [0, 3], 2), told
@@ -69,7 +69,7 @@ def use_conditions(client: MilvusClient, name: str) -> None:
 
 
 def use_paths(client: MilvusClient, name: str) -> None:
-    """An element, a part of a struct, and a value in a document."""
+    """Update an array element, a struct sub-field and a JSON value."""
     client.upsert(
         name, [{"id": 1, "scores": [7]}, {"id": 8, "scores": [8]}], field_ops={"scores": FieldOp.path_replace("[1]")}
     )
@@ -89,7 +89,7 @@ def use_paths(client: MilvusClient, name: str) -> None:
 
 
 def use_races(client: MilvusClient, name: str) -> None:
-    """Several clients count one row up: each reads it, writes the next version, and is told if another was first."""
+    """Let several clients increment one row with conditional writes, each learning when another was first."""
 
     def count(_: int) -> int:
         mine, done = MilvusClient(sys.argv[1]), 0

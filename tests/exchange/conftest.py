@@ -1,4 +1,4 @@
-"""One server for all tests of tables: each makes a collection of its own."""
+"""One server for all table import and export tests; each test creates its own collection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
 
 @pytest.fixture
 def client(server: LocalServer) -> Iterator[MilvusClient]:
-    """A client of it."""
+    """A client of the server."""
     client = MilvusClient(server.uri)
     yield client
     client.close()

@@ -1,4 +1,4 @@
-"""What a supervisor does when a process of it ends: starts it again, or tells why that is no use."""
+"""When a child process exits, the supervisor restarts it or reports why that cannot help."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ LASTING = (
 
 
 @pytest.mark.parametrize("kind", [*LASTING, InUseError, UnavailableError, StorageError, CorruptedError])
-def test_the_exit_code_tells_what_may_pass(kind: type[ElanusError]) -> None:
+def test_exit_code_distinguishes_permanent_errors(kind: type[ElanusError]) -> None:
     expected = EXIT_WRONG_SETTINGS if kind in LASTING else EXIT_IN_USE if kind is InUseError else EXIT_FAILED
     assert exit_code(kind("")) == expected
 
@@ -58,7 +58,7 @@ def keep_until_started(one: Child, starts: int) -> None:
     asyncio.run(asyncio.wait_for(play(), 20))
 
 
-def test_one_that_cannot_serve_as_it_is_ends_it_all_in_its_own_words() -> None:
+def test_misconfigured_child_stops_supervisor_with_its_message() -> None:
     said: list[str] = []
     one = child(ends(EXIT_WRONG_SETTINGS, "no such library"), said)
     with pytest.raises(SettingsError, match=r"^no such library$"):
@@ -66,7 +66,7 @@ def test_one_that_cannot_serve_as_it_is_ends_it_all_in_its_own_words() -> None:
     assert one.starts == 1 and said == []
 
 
-def test_it_ends_the_others_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_misconfigured_child_stops_the_other_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     said: list[str] = []
     lasting = child(ANNOUNCES + "sys.stdin.read()", said)
     refusing = child(ends(EXIT_WRONG_SETTINGS, "no such library"), said)
@@ -79,7 +79,7 @@ def test_it_ends_the_others_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.slow
-def test_a_role_tells_its_supervisor_why_it_cannot_serve(tmp_path: Path) -> None:
+def test_role_reports_startup_error_to_supervisor(tmp_path: Path) -> None:
     ended = elanus("run", "query", "--supervised", "--meta", "nothing://a/b", "--store", f"file://{tmp_path}")
     assert (ended.returncode, ended.stderr) == (EXIT_WRONG_SETTINGS, "")
     assert ended.stdout.startswith(COMPLAINT + "nothing://a/b: "), ended.stdout
@@ -94,7 +94,7 @@ def test_a_role_tells_its_supervisor_why_it_cannot_serve(tmp_path: Path) -> None
     ],
     ids=["what may pass", "what was right before"],
 )
-def test_one_that_may_serve_later_is_started_again(program: str) -> None:
+def test_child_with_transient_error_is_restarted(program: str) -> None:
     said: list[str] = []
     one = child(program, said)
     keep_until_started(one, 2)
@@ -102,13 +102,13 @@ def test_one_that_may_serve_later_is_started_again(program: str) -> None:
 
 
 @pytest.mark.slow
-def test_one_that_dies_without_a_word_is_started_again() -> None:
+def test_child_that_exits_silently_is_restarted() -> None:
     said: list[str] = []
     keep_until_started(child("sys.exit(7)", said), 2)
     assert said[0] == "query 1: ended with code 7; starting again in 0.2 s\n"
 
 
-def test_all_but_proxies_listen_on_sockets_of_their_own_where_there_are_to_be_any(tmp_path: Path) -> None:
+def test_all_roles_but_proxies_use_unix_sockets_when_configured(tmp_path: Path) -> None:
     plan = Plan({"query": 2, "proxy": 1}, "etcd://a/b", "file:///c", tmp_path, 0, sockets=tmp_path / "sockets")
     words = [" ".join(one.command) for one in children(plan, str)]
     assert [f"cluster.unix_path={tmp_path}/sockets/query-{number}" in words[number - 1] for number in (1, 2)] == [
@@ -118,7 +118,7 @@ def test_all_but_proxies_listen_on_sockets_of_their_own_where_there_are_to_be_an
     assert not any("unix_path" in " ".join(one.command) for one in children(replace(plan, sockets=None), str))
 
 
-def test_a_folder_without_room_for_sockets_is_told_apart(tmp_path: Path) -> None:
+def test_directory_path_too_long_for_sockets_is_detected(tmp_path: Path) -> None:
     assert holds_sockets(tmp_path / "sockets") and holds_sockets(tmp_path / "sockets")
     assert not list((tmp_path / "sockets").iterdir())
     assert not holds_sockets(tmp_path / ("x" * 200))

@@ -1,4 +1,4 @@
-"""Several processes on one port: who answers, who comes back, and how all end."""
+"""Several processes on one port: load sharing, restarts and shutdown."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ from tests.support.servers import LocalServer, StartRefusedError
 
 WITHIN_S = 60.0
 OWN_CONNECTION: dict[str, Any] = {"dedicated": True, "grpc_options": {"grpc.use_local_subchannel_pool": 1}}
-"""Clients of one Python process share one otherwise, and so ask one server process."""
+"""Otherwise clients in one Python process share a connection and reach only one server process."""
 
 
 @pytest.mark.parametrize(
     ("cores", "asked", "count"), [(1, 0, 1), (3.9, 0, 1), (4, 0, 2), (9, 0, 4), (64, 0, 8), (64, 1, 1), (2, 3, 3)]
 )
-def test_how_many(monkeypatch: pytest.MonkeyPatch, cores: float, asked: int, count: int) -> None:
+def test_process_count(monkeypatch: pytest.MonkeyPatch, cores: float, asked: int, count: int) -> None:
     monkeypatch.setattr(launch, "available_cores", lambda: cores)
     assert process_count(Settings(server=ServerSettings(processes=asked))) == count
 
 
-def test_some_ports_are_for_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unix_socket_and_grpc_transport_need_single_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launch, "available_cores", lambda: 64)
     for server in (ServerSettings(unix_path="/s", processes=2), ServerSettings(transport="grpc", processes=2)):
         with pytest.raises(SettingsError, match=r"server\.processes = 2, but"):
@@ -41,7 +41,7 @@ def test_some_ports_are_for_one(monkeypatch: pytest.MonkeyPatch) -> None:
     assert process_count(Settings(server=ServerSettings(transport="grpc"))) == 1
 
 
-def test_a_proxy_whose_port_for_peers_is_known_is_one_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proxy_with_fixed_cluster_port_defaults_to_one_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(launch, "available_cores", lambda: 16)
     asked, known = ServerSettings(processes=3), ClusterSettings(port=19531)
     assert [proxy_count(Settings()), proxy_count(Settings(cluster=known))] == [8, 1]
@@ -54,7 +54,7 @@ def listen(port: int, *, shares_port: bool) -> socket.socket:
     return socket.create_server(("127.0.0.1", port), reuse_port=shares_port)
 
 
-def test_a_shared_port_is_no_other_servers() -> None:
+def test_shared_port_is_reserved_against_other_servers() -> None:
     with shared_port(ServerSettings(port=0)) as port:
         for _ in range(2):
             with pytest.raises(OSError):
@@ -88,7 +88,7 @@ def wait_replaced(server: LocalServer, killed: list[psutil.Process]) -> None:
 
 
 @pytest.mark.slow
-def test_three_serve_as_one(serve: Callable[..., LocalServer]) -> None:
+def test_three_processes_serve_one_store(serve: Callable[..., LocalServer]) -> None:
     server = serve("--processes", "3")
     wait_for(lambda: len(family(server)) == 3)
     clients = [MilvusClient(server.uri, **OWN_CONNECTION) for _ in range(12)]

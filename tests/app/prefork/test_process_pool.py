@@ -1,4 +1,4 @@
-"""Processes that are kept alive: one that was asked to end is replaced, though no other is there just then."""
+"""The process pool replaces a process that exits cleanly, even while no other one is running."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ keeper.run(KeptProcess("1", first))
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux spreads the connections of one port over processes")
-def test_who_ends_when_asked_is_replaced_while_the_other_one_is_away(tmp_path: Path) -> None:
+def test_cleanly_exited_process_is_replaced_while_other_is_down(tmp_path: Path) -> None:
     command = [sys.executable, "-c", SCRIPT, str(tmp_path / "ended")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert "process 1 ended with code 0; starting it again" in done.stderr

@@ -1,4 +1,4 @@
-"""Processes that share a port read one another's metrics: all of them, or none that is old or half written."""
+"""Processes that share a port read each other's metrics, ignoring stale or half-written pages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import mmap
 from elanus.app.prefork.shared_metrics import PAGE_BYTES_MAX, SILENCE_S_MAX, Seat, seats
 
 
-def test_who_writes_is_read_by_the_others() -> None:
+def test_written_metrics_are_read_by_other_processes() -> None:
     first, second, third = seats(3).values()
     assert first.others(0.0) == {"2": b"", "3": b""}
     second.write(b"a 1\nb 2\n", 5.0)
@@ -18,7 +18,7 @@ def test_who_writes_is_read_by_the_others() -> None:
     assert first.others(6.5 + SILENCE_S_MAX) == {"2": b"a 2", "3": b""}, "one has not written for a while"
 
 
-def test_half_a_page_is_none() -> None:
+def test_partially_written_page_is_ignored() -> None:
     pages = {number: mmap.mmap(-1, PAGE_BYTES_MAX) for number in (1, 2)}
     reader, writer = Seat(1, pages), Seat(2, pages)
     writer.write(b"a 1\n", 1.0)

@@ -1,4 +1,4 @@
-"""Whose a folder is: a store of milvus-lite is never opened as an empty one of ours."""
+"""Data directory detection: a milvus-lite store is never opened as an empty Elanus store."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ client.insert("notes", [{"id": 1, "vector": [1, 2]}])
 
 @pytest.fixture
 def lite(tmp_path: Path) -> Path:
-    """Laid out as milvus-lite 3 does it."""
+    """Create a directory with the layout of milvus-lite 3."""
     folder = tmp_path / "notes.db"
     (folder / "collections" / "notes").mkdir(parents=True)
     (folder / "LOCK").touch()
     return folder
 
 
-def test_a_folder_of_milvus_lite_is_named_and_left_alone(lite: Path) -> None:
+def test_milvus_lite_directory_is_reported_and_untouched(lite: Path) -> None:
     before = sorted(lite.rglob("*"))
     with pytest.raises(StorageError, match=r"store of milvus-lite.*milvus-lite>=3.*another name"):
         take_folder(str(lite))
     assert sorted(lite.rglob("*")) == before
 
 
-def test_a_folder_that_milvus_lite_opened_is_still_ours(lite: Path) -> None:
+def test_elanus_directory_opened_by_milvus_lite_is_still_accepted(lite: Path) -> None:
     (lite / "meta.db").touch()
     take_folder(str(lite)).release()
 
 
-def test_a_file_is_named_for_what_it_is(tmp_path: Path) -> None:
+def test_error_for_a_file_says_what_kind_it_is(tmp_path: Path) -> None:
     """milvus-lite 2 keeps a store in one SQLite file."""
     database = sqlite3.connect(tmp_path / "old.db")
     database.execute("CREATE TABLE notes (id INTEGER)")
@@ -56,7 +56,7 @@ def test_a_file_is_named_for_what_it_is(tmp_path: Path) -> None:
         check_folder(str(tmp_path / "letter"))
 
 
-def test_a_folder_is_made_and_taken(tmp_path: Path) -> None:
+def test_directory_is_created_and_locked(tmp_path: Path) -> None:
     lock = take_folder(str(tmp_path / "new" / "notes.db"))
     assert os.listdir(tmp_path / "new" / "notes.db") == ["LOCK"]
     lock.release()
@@ -67,7 +67,7 @@ def test_a_folder_is_made_and_taken(tmp_path: Path) -> None:
     "command",
     ["serve --port 0 --data", "promote --meta etcd://h/x --store s3://x", "demote --meta etcd://h/x --store s3://x"],
 )
-def test_every_command_says_whose_it_is(lite: Path, command: str) -> None:
+def test_every_command_reports_milvus_lite_directory(lite: Path, command: str) -> None:
     found = elanus(*command.split(), str(lite))
     assert found.returncode != 0
     assert "milvus-lite" in found.stderr
@@ -75,8 +75,8 @@ def test_every_command_says_whose_it_is(lite: Path, command: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_store_that_milvus_lite_made_is_known(tmp_path: Path) -> None:
-    """With the real one, where it is installed."""
+def test_real_milvus_lite_store_is_recognized(tmp_path: Path) -> None:
+    """Runs only if milvus-lite is installed."""
     pytest.importorskip("milvus_lite", reason="milvus-lite is not installed")
     subprocess.run([sys.executable, "-c", FILL, str(tmp_path / "notes.db")], check=True, timeout=120)
     with pytest.raises(StorageError, match="milvus-lite"):

@@ -1,4 +1,4 @@
-"""A real server whose event loop is watched closely: heavy requests hold it for no step longer than `HELD_S`."""
+"""On a real server, heavy requests never block the event loop for longer than `HELD_S`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ main(["serve", *flags, "--data", sys.argv[1]])
 
 
 class Watched:
-    """The server, a client of it, and what it said."""
+    """The server, a client, and the server's output."""
 
     def __init__(self, folder: Path) -> None:
         self._said = folder / "said"
@@ -50,13 +50,13 @@ class Watched:
         self.client = MilvusClient(self.uri)
 
     def held(self) -> list[str]:
-        """The steps that held the loop since this was last asked."""
+        """Return the steps that blocked the loop since the last call."""
         events = [json.loads(line) for line in self._said.read_text().splitlines() if line.startswith("{")]
         self._said.write_text("")
         return [f"{event['held_ms']} ms: {event['place']}" for event in events if event["event"] == "loop.held"]
 
     def stop(self) -> None:
-        """End the server."""
+        """Stop the server."""
         self.client.close()
         self._process.terminate()
         self._process.communicate(timeout=30)
@@ -114,15 +114,14 @@ HEAVY = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", list(HEAVY))
-def test_a_heavy_request_holds_the_loop_for_no_long_step(watched: Watched, name: str) -> None:
-    """Each is answered, and no step of it computes on the loop for long."""
+def test_heavy_request_does_not_block_event_loop(watched: Watched, name: str) -> None:
     assert HEAVY[name](watched.client) is not None
     watched.client.search("c", queries(1), limit=1)
     assert not watched.held()
 
 
 @pytest.mark.slow
-def test_nor_do_rows_as_json(watched: Watched) -> None:
+def test_large_rest_requests_do_not_block_event_loop(watched: Watched) -> None:
     body = {"collectionName": "c", "filter": "id >= 0", "limit": ROWS // 2, "outputFields": ["vector", "title"]}
     asked = urllib.request.Request(f"{watched.uri}/v2/vectordb/entities/query", json.dumps(body).encode())
     with urllib.request.urlopen(asked) as answer:

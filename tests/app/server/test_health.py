@@ -1,4 +1,4 @@
-"""The metrics port tells the truth, and a taken one is refused by name."""
+"""The metrics port reports health accurately, and a port in use is reported by name."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_probes() -> None:
     asyncio.run(scenario())
 
 
-def test_nothing_is_loaded_for_a_port_that_nobody_asks() -> None:
+def test_unused_metrics_port_stops_and_is_released() -> None:
     async def scenario() -> None:
         server = HealthServer(bind("127.0.0.1", 0, "x"), Probes(lambda: "", lambda: b""))
         await server.stop()

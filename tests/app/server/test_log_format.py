@@ -1,4 +1,4 @@
-"""One event is one line, with its fields."""
+"""Each event is logged as one line with its fields."""
 
 from __future__ import annotations
 

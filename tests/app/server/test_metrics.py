@@ -1,4 +1,4 @@
-"""The metrics page counts calls by code and tells whether the server serves."""
+"""The metrics page counts calls by code and reports whether the server is up."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a server process does when something under it dies."""
+"""How a server process reacts when one of its components fails."""
 
 from __future__ import annotations
 
@@ -15,9 +15,8 @@ from elanus.base.errors import StorageError
 from elanus.base.runtime.core_reservation import LongWork
 
 
-def test_a_start_that_waits_for_a_dead_store_ends() -> None:
-    """Found by the simulator: the object store's sync failed while the log was being opened; the start waited for a
-    flush that could not come, for ever."""
+def test_startup_fails_when_store_dies() -> None:
+    """If the object store's sync fails while the WAL opens, startup must not wait forever for a flush."""
 
     async def main() -> None:
         host = Host(Settings())
@@ -38,7 +37,7 @@ def test_a_start_that_waits_for_a_dead_store_ends() -> None:
     asyncio.run(asyncio.wait_for(main(), 30))
 
 
-def test_long_work_hears_of_searches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_work_is_throttled_by_searches(monkeypatch: pytest.MonkeyPatch) -> None:
     work = LongWork()
     monkeypatch.setattr(hosting, "LONG_WORK", work)
 
@@ -54,8 +53,9 @@ def test_long_work_hears_of_searches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_importing_every_role_loads_no_heavy_library() -> None:
-    """pandas comes with the first conversion of an Arrow array, so no module may convert one as it is loaded. gRPC is
-    for clusters, and for who asks for its own server."""
+    """Converting an Arrow array imports pandas, so no module may do it at import time. gRPC is needed only by clusters
+    and by the gRPC transport.
+    """
     code = (
         "import sys, elanus.app.server.embedded_server; print('grpc' in sys.modules);"
         " import elanus.app.distributed.process;"

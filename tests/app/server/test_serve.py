@@ -1,4 +1,4 @@
-"""Start, announcement, and every way to the end."""
+"""Server startup, the ready announcement, and every way to shut down."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ QUIET = Settings(server=ServerSettings(metrics_port=-1))
 
 
 class MemoryServer:
-    """Answers nothing, but starts, fails and stops like a real one."""
+    """A stub that serves nothing but starts, fails and stops like a real server."""
 
     def __init__(self, settings: Settings, fails: Exception | None = None) -> None:
         self.address = f"{settings.server.host}:{settings.server.port}"
@@ -56,10 +56,10 @@ def play(server: MemoryServer, settings: Settings, companion: Companion) -> None
 
 
 async def at_once() -> None:
-    """An end that has come."""
+    """Return immediately, which requests shutdown."""
 
 
-def test_ends_cleanly_when_its_time_is_over() -> None:
+def test_stops_cleanly_when_companion_finishes() -> None:
     server, told = MemoryServer(QUIET), list[Running]()
     play(server, QUIET, Companion(told.append, at_once))
     assert told == [Running("127.0.0.1:19530", -1)]
@@ -67,7 +67,7 @@ def test_ends_cleanly_when_its_time_is_over() -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_ends_cleanly_at_a_signal(number: signal.Signals) -> None:
+def test_stops_cleanly_on_signal(number: signal.Signals) -> None:
     before = signal.getsignal(number)
     server = MemoryServer(QUIET)
     play(server, QUIET, Companion(lambda _: os.kill(os.getpid(), number), forever))
@@ -76,8 +76,8 @@ def test_ends_cleanly_at_a_signal(number: signal.Signals) -> None:
 
 
 @pytest.mark.parametrize("serves", [False, True])
-def test_only_a_start_can_be_in_vain(serves: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same error, met by a server that has served, may pass."""
+def test_settings_error_is_permanent_only_during_startup(serves: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The same error in a server that has already served may be transient."""
 
     async def start(_: Settings) -> MemoryServer:
         if not serves:
@@ -92,7 +92,7 @@ def test_only_a_start_can_be_in_vain(serves: bool, monkeypatch: pytest.MonkeyPat
     assert told.getvalue() == "elanus: the bucket is gone\n"
 
 
-def test_a_signal_ends_a_long_start() -> None:
+def test_signal_interrupts_slow_startup() -> None:
     begun = []
 
     async def start(_: Settings) -> MemoryServer:
@@ -105,14 +105,14 @@ def test_a_signal_ends_a_long_start() -> None:
     assert begun
 
 
-def test_a_failure_is_told_after_the_stop() -> None:
+def test_failure_is_raised_after_shutdown() -> None:
     server = MemoryServer(QUIET, fails=StorageError("the disk is gone"))
     with pytest.raises(StorageError, match="the disk is gone"):
         play(server, QUIET, Companion(lambda _: None, forever))
     assert len(server.stopped_with) == 1
 
 
-def test_a_taken_metrics_port_is_refused_before_anything_starts() -> None:
+def test_metrics_port_in_use_fails_before_startup() -> None:
     with contextlib.closing(bind("127.0.0.1", 0, "x")) as holder:
         settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=holder.getsockname()[1]))
         server = MemoryServer(settings)
@@ -121,7 +121,7 @@ def test_a_taken_metrics_port_is_refused_before_anything_starts() -> None:
     assert server.stopped_with == []
 
 
-def test_the_metrics_port_is_free_again() -> None:
+def test_metrics_port_is_released_on_shutdown() -> None:
     settings = msgspec.structs.replace(QUIET, server=ServerSettings(metrics_port=0))
     told: list[Running] = []
     play(MemoryServer(settings), settings, Companion(told.append, at_once))

@@ -1,4 +1,4 @@
-"""`elanus serve` with a certificate: what it tells of it, and that it takes the next one while it runs."""
+"""`elanus serve` with TLS reports its certificate's expiry and reloads a renewed certificate while running."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FOLLOWED_S_MAX = 20.0
 
 
 @pytest.mark.slow
-def test_a_server_follows_its_certificate(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
+def test_server_reloads_renewed_certificate(serve: Callable[..., LocalServer], tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     pair = authority.issue("server", days=10)
     server = serve("--tls-certificate", str(pair.certificate), "--tls-key", str(pair.key), "--metrics-port", "0")

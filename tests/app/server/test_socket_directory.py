@@ -1,4 +1,4 @@
-"""The helper's runtime folder is private, short, and the same for everybody who means the same folder."""
+"""The embedded server's runtime directory is private, has a short path, and is determined by the data directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from elanus.app.embedded import SERVER_SOCKET, is_repeatable, runtime_folder
 from elanus.base.errors import StorageError
 
 
-def test_one_name_for_one_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runtime_directory_is_determined_by_data_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ELANUS_RUNTIME_DIR", str(tmp_path / "run"))
     assert runtime_folder("/a/b") == runtime_folder("/a/b") != runtime_folder("/a/c")
     assert os.stat(runtime_folder("/a/b")).st_mode & 0o077 == 0
@@ -21,7 +21,7 @@ def test_the_default_is_short_enough_for_a_socket(monkeypatch: pytest.MonkeyPatc
     assert len(f"{runtime_folder('/x' * 500)}/{SERVER_SOCKET}") < 100
 
 
-def test_a_folder_that_others_can_write_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_world_writable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     open_to_all = tmp_path / "open"
     open_to_all.mkdir(mode=0o700)
     open_to_all.chmod(0o777)

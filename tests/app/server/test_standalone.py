@@ -9,8 +9,8 @@ from elanus.app.config.settings import ServerSettings, Settings, StorageSettings
 from elanus.app.server.standalone import Standalone
 
 
-def test_the_lead_ends_before_what_it_works_with(tmp_path: Path) -> None:
-    """Else each stop would tell of failures."""
+def test_leader_tasks_stop_before_their_stores_close(tmp_path: Path) -> None:
+    """Otherwise every shutdown would log failures."""
     running: list[set[str]] = []
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""How many cores there are, and which of them long work has."""
+"""Detection of the core count, and the cores that background work may use."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="threads choose th
     ],
 )
 @on_linux
-def test_a_control_group_may_have_fewer_cores_than_there_are(
+def test_cgroup_quota_limits_core_count(
     quota: str, period: str, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "limit").write_text(f"{quota}\n")
@@ -45,7 +45,7 @@ def test_a_control_group_may_have_fewer_cores_than_there_are(
 
 
 class LongCall:
-    """A long call on two threads, of which one starts the other, as libraries do. `cores` are those of both now."""
+    """A long call whose thread starts a second one, as libraries do. `cores` returns the current affinity of both."""
 
     def __init__(self, work: LongWork) -> None:
         self._ended = threading.Event()
@@ -88,7 +88,7 @@ def calls() -> Iterator[list[LongCall]]:
 
 
 @on_linux
-def test_long_work_leaves_a_core_alone_while_somebody_is_served(
+def test_background_work_leaves_one_core_free_while_serving(
     calls: list[LongCall], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     everywhere = os.sched_getaffinity(0)
@@ -127,8 +127,8 @@ def test_long_work_always_has_a_core(
 
 
 @on_linux
-def test_threads_choose_their_turns() -> None:
-    """Linux tells them from version 6.12 on, and leaves it to none before."""
+def test_threads_set_their_scheduler_time_slice() -> None:
+    """Linux supports per-thread time slices from version 6.12."""
     usual_ns, seen = turn_ns(), list[int]()
 
     def choose() -> None:
@@ -147,12 +147,14 @@ def test_threads_choose_their_turns() -> None:
 
 
 CHOOSING = {"x86_64": (314, 203, 145), "aarch64": (274, 122, 120)}
-"""sched_setattr(2), sched_setaffinity(2) and sched_getscheduler(2), by machine."""
+"""System call numbers of sched_setattr(2), sched_setaffinity(2) and sched_getscheduler(2), by architecture."""
 
 
 def refuse_from_now_on(numbers: tuple[int, ...], error: int) -> bool:
-    """Have the system answer these calls of this thread, and of those it starts, with an error, as the filters of
-    containers do (seccomp(2)). False where it allows no filters."""
+    """Make these system calls fail in this thread and its children, as container seccomp(2) filters do.
+
+    Return False if filters are not allowed.
+    """
     load, equal, answer = 0x20, 0x15, 0x06
     steps = [(load, 0, 0, 0), *((equal, len(numbers) - at, 0, number) for at, number in enumerate(numbers))]
     steps += [(answer, 0, 0, 0x7FFF0000), (answer, 0, 0, 0x00050000 | error)]
@@ -165,7 +167,7 @@ def refuse_from_now_on(numbers: tuple[int, ...], error: int) -> bool:
 
 @on_linux
 @pytest.mark.parametrize("error", [errno.EPERM, errno.ENOSYS], ids=("containers", "old systems"))
-def test_where_nobody_may_choose_all_goes_on(error: int) -> None:
+def test_work_continues_when_scheduler_calls_are_denied(error: int) -> None:
     numbers = CHOOSING.get(os.uname().machine, ())
     everywhere, seen = os.sched_getaffinity(0), list[object]()
 
@@ -189,7 +191,7 @@ def test_where_nobody_may_choose_all_goes_on(error: int) -> None:
 
 
 def turn_ns() -> int:
-    """The length of the calling thread's turns; 0 where the system does not tell."""
+    """Return the calling thread's time slice, or 0 if the system does not report it."""
     told = Path(f"/proc/self/task/{threading.get_native_id()}/sched")
     lines = told.read_text().splitlines() if told.is_file() else []
     return next((int(line.split()[-1]) for line in lines if line.startswith("se.slice")), 0)

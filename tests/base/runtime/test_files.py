@@ -1,5 +1,4 @@
-"""The file suite on the real disk and on the one that forgets, on file systems that lack something, and what only each
-of them shows."""
+"""File conformance tests on the real disk, the simulated disk and limited file systems, plus tests specific to each."""
 
 from __future__ import annotations
 
@@ -45,9 +44,9 @@ def test_forgetting_disk_without_hard_links(case: Case) -> None:
     case(disk, "/folder")
 
 
-# --- file systems as people have them -------------------------------------------------------------------------------
+# --- limited file systems ---
 def failing(number: int, when: Callable[..., bool] = lambda *_, **__: True, real: Any = None) -> Callable[..., Any]:
-    """A system call that is refused with this errno whenever `when` says so of its arguments, and is `real` else."""
+    """Return a system call that fails with this errno if `when` accepts its arguments, and otherwise calls `real`."""
 
     def call(*arguments: Any, **named: Any) -> Any:
         if when(*arguments, **named):
@@ -82,7 +81,7 @@ LACKS = [
 
 @cases
 @pytest.mark.parametrize(("lack", "number"), LACKS, ids=lambda one: getattr(one, "__name__", errno.errorcode.get(one)))
-def test_real_disk_that_lacks(
+def test_real_disk_with_missing_feature(
     lack: Callable[[pytest.MonkeyPatch, int], None],
     number: int,
     case: Case,
@@ -93,7 +92,7 @@ def test_real_disk_that_lacks(
     case(PosixFiles(), str(tmp_path))
 
 
-def test_where_folders_cannot_be_synced_the_volume_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_volume_is_synced_if_directory_sync_is_unsupported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[bool] = []
     without_folder_sync(monkeypatch, errno.EINVAL)
     monkeypatch.setattr(module, "_sync_volume", lambda descriptor: synced.append(is_folder(descriptor)))
@@ -105,7 +104,7 @@ def test_where_folders_cannot_be_synced_the_volume_is(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
-def test_a_folder_sync_that_failed_is_not_taken_for_one_that_is_missing(
+def test_failed_directory_sync_is_not_mistaken_for_unsupported(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     without_folder_sync(monkeypatch, number)
@@ -114,7 +113,7 @@ def test_a_folder_sync_that_failed_is_not_taken_for_one_that_is_missing(
         PosixFiles().sync_directory(str(tmp_path))
 
 
-def test_a_file_that_cannot_be_locked_is_told_with_the_way_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_lock_error_suggests_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fcntl, "flock", failing(errno.ENOLCK))
     with pytest.raises(StorageError, match="local disk"), PosixFiles().locked(str(tmp_path / "lock")):
         pass
@@ -133,14 +132,14 @@ def volume(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.mark.slow
 @cases
-def test_mounted(volume: Path, case: Case) -> None:
+def test_mounted_volume(volume: Path, case: Case) -> None:
     folder = volume / case_name(case)
     folder.mkdir()
     case(PosixFiles(), str(folder))
 
 
 @pytest.mark.parametrize("has_call", [True, False])
-def test_what_is_written_in_portions_is_whole(has_call: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunked_write_is_complete(has_call: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_PORTION_BYTES", 1000)
     monkeypatch.setattr(module, "_JOIN_BYTES_MAX", 0)
     if not has_call:
@@ -154,8 +153,8 @@ def test_what_is_written_in_portions_is_whole(has_call: bool, tmp_path: Path, mo
         assert (tmp_path / str(sizes)).read_bytes() == b"".join(parts)
 
 
-# --- what only one of them shows ------------------------------------------------------------------------------------
-def test_a_full_device_is_told_apart() -> None:
+# --- specific to one disk ---
+def test_full_device_raises_disk_full_error() -> None:
     """/dev/full answers every write with ENOSPC."""
     if not Path("/dev/full").exists():
         pytest.skip("no /dev/full on this system")
@@ -169,7 +168,7 @@ def test_a_full_device_is_told_apart() -> None:
     file.close()
 
 
-def test_a_folder_in_place_of_a_file_is_a_storage_error(tmp_path: Path) -> None:
+def test_reading_a_directory_is_a_storage_error(tmp_path: Path) -> None:
     with pytest.raises(StorageError):
         PosixFiles().read(str(tmp_path))
 
@@ -196,7 +195,7 @@ def test_only_synced_bytes_under_synced_names_survive() -> None:
     assert nameless == {False, True}
 
 
-def test_a_removed_name_may_come_back_until_its_folder_is_synced() -> None:
+def test_removed_file_may_reappear_until_directory_is_synced() -> None:
     for sync, expected in ((False, {False, True}), (True, {False})):
         found = set()
         for seed in range(20):
@@ -211,7 +210,7 @@ def test_a_removed_name_may_come_back_until_its_folder_is_synced() -> None:
         assert found == expected
 
 
-def test_bytes_of_a_failed_sync_are_seen_and_lost() -> None:
+def test_bytes_of_failed_sync_are_readable_but_lost_on_crash() -> None:
     def fail(point: Point) -> None:
         if point.verb == "sync":
             raise StorageError("input/output error")

@@ -1,4 +1,4 @@
-"""Outcomes of work that goes on without whoever waits for it."""
+"""Futures for work that continues after its waiter has gone."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from elanus.base.errors import UnavailableError
 from elanus.base.runtime.futures import open_outcome, settle
 
 
-def test_the_first_outcome_counts_and_one_that_nobody_sees_is_not_reported() -> None:
+def test_first_outcome_wins_and_unobserved_error_is_not_logged() -> None:
     reported: list[dict[str, Any]] = []
 
     async def main() -> None:

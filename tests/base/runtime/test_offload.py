@@ -1,4 +1,4 @@
-"""Light work runs in place, heavy work on a thread."""
+"""Cheap work runs inline, expensive work on a thread."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from elanus.base.runtime.thread_pools import PoolCompute
 
 
 def test_the_estimate_decides_where_work_runs() -> None:
-    """Both give the result, or raise what the work raised."""
+    """Both paths return the result or propagate the exception."""
     compute = PoolCompute(1)
 
     async def both() -> list[int]:

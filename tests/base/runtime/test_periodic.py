@@ -1,4 +1,4 @@
-"""Background loops in virtual time: when steps are taken, and what a failure does."""
+"""Periodic loops in virtual time: scheduling and failure handling."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from elanus.testing.fakes.virtual_time import run
 
 
 class Steps:
-    """Notes when steps are taken; each first does what was planned for it."""
+    """Records when steps run, and makes each do what was planned for it."""
 
     def __init__(self, runtime: Runtime, *planned: Exception | None) -> None:
         self.at_s: list[float] = []
@@ -34,7 +34,7 @@ def metric(name: str, loop: str) -> float | None:
     return float(lines[0].split()[-1]) if lines else None
 
 
-def test_a_step_is_taken_when_it_is_due_and_when_the_loop_is_woken() -> None:
+def test_step_runs_when_due_and_when_woken() -> None:
     async def main(runtime: Runtime) -> None:
         steps = Steps(runtime)
         loop = Loop(runtime, "due", steps.take, Pace(10.0))
@@ -50,7 +50,7 @@ def test_a_step_is_taken_when_it_is_due_and_when_the_loop_is_woken() -> None:
     run(main)
 
 
-def test_one_without_a_pace_only_works_when_it_is_woken_also_during_a_step() -> None:
+def test_loop_without_interval_runs_only_when_woken() -> None:
     async def main(runtime: Runtime) -> None:
         begun = 0
 
@@ -73,7 +73,7 @@ def test_one_without_a_pace_only_works_when_it_is_woken_also_during_a_step() -> 
     run(main)
 
 
-def test_a_failure_that_may_pass_is_told_once_counted_and_tried_again_after_growing_pauses() -> None:
+def test_transient_failure_is_logged_once_counted_and_retried_with_backoff() -> None:
     async def main(runtime: Runtime) -> None:
         events = Events(runtime.clock.now_ms, sink=discard)
         steps = Steps(runtime, *(UnavailableError("not now") for _ in range(4)))
@@ -94,7 +94,7 @@ def test_a_failure_that_may_pass_is_told_once_counted_and_tried_again_after_grow
     run(main)
 
 
-def test_any_other_error_ends_it_as_it_ends_every_task() -> None:
+def test_other_errors_fail_the_loop_task() -> None:
     async def main(runtime: Runtime) -> None:
         steps = Steps(runtime, CorruptedError("broken"))
         loop = Loop(runtime, "broken", steps.take, Pace(1.0))
@@ -107,7 +107,7 @@ def test_any_other_error_ends_it_as_it_ends_every_task() -> None:
         run(main)
 
 
-def test_a_stop_breaks_off_the_step() -> None:
+def test_stop_cancels_running_step() -> None:
     async def main(runtime: Runtime) -> None:
         ended = asyncio.Event()
 

@@ -45,7 +45,7 @@ def with_runtime(work) -> list[tuple[str, BaseException]]:  # type: ignore[no-un
     return failures
 
 
-def test_clock_and_chance() -> None:
+def test_clock_and_random() -> None:
     async def work(runtime: RealRuntime) -> None:
         assert abs(runtime.clock.now_ms() - time.time() * 1000) < 1000
         before = runtime.clock.monotonic_s()
@@ -58,7 +58,7 @@ def test_clock_and_chance() -> None:
     assert with_runtime(work) == []
 
 
-def test_what_came_of_calls_side_by_side_stands_in_their_order() -> None:
+def test_outcomes_of_concurrent_calls_keep_their_order() -> None:
     others_end = threading.Event()
 
     def first() -> None:
@@ -76,7 +76,7 @@ def test_what_came_of_calls_side_by_side_stands_in_their_order() -> None:
     assert outcomes_in_threads([]) == []
 
 
-def test_calls_run_on_bounded_threads_and_return_what_they_raise() -> None:
+def test_calls_run_on_bounded_threads_and_propagate_errors() -> None:
     async def work(runtime: RealRuntime) -> None:
         names = await asyncio.gather(*(runtime.compute.run(lambda: threading.current_thread().name) for _ in range(50)))
         assert set(names) <= {"serving-0", "serving-1"}
@@ -174,7 +174,7 @@ def test_a_task_that_dies_is_reported_once_and_a_cancelled_one_is_not() -> None:
     assert [(name, type(error)) for name, error in failures] == [("dies", ValueError)]
 
 
-def test_a_folder_has_one_holder_who_is_named(tmp_path: Path) -> None:
+def test_directory_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> None:
     lock = FolderLock.acquire(str(tmp_path))
     assert lock.held()
     with pytest.raises(InUseError, match=str(os.getpid())):
@@ -205,7 +205,7 @@ os._exit(0)
 """
 
 
-def test_a_folder_that_cannot_be_made_or_written_is_refused_with_the_way_out(tmp_path: Path) -> None:
+def test_unwritable_directory_error_suggests_remedy(tmp_path: Path) -> None:
     FolderLock.acquire(str(tmp_path / "new" / "folder"), make=True).release()
     (tmp_path / "file").touch()
     for wrong in (tmp_path / "file", tmp_path / "file" / "folder", Path("/proc/folder")):
@@ -214,7 +214,7 @@ def test_a_folder_that_cannot_be_made_or_written_is_refused_with_the_way_out(tmp
 
 
 @pytest.mark.parametrize("number", [errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS])
-def test_a_folder_that_cannot_be_locked_is_refused_with_the_way_out(
+def test_unlockable_directory_error_suggests_remedy(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def flock(descriptor: int, operation: int) -> None:
@@ -226,7 +226,7 @@ def test_a_folder_that_cannot_be_locked_is_refused_with_the_way_out(
 
 
 def test_a_fork_neither_holds_nor_keeps_the_lock(tmp_path: Path) -> None:
-    """An idle child is still alive when the parent dies without a word; the folder is free at once."""
+    """The directory is free as soon as the parent is killed, although its child is still alive."""
     holder = subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
@@ -242,7 +242,7 @@ def test_a_fork_neither_holds_nor_keeps_the_lock(tmp_path: Path) -> None:
     holder.stdout.close()
 
 
-def test_a_task_that_ends_before_it_begins_leaves_nothing_to_await() -> None:
+def test_task_cancelled_before_start_leaves_no_unawaited_coroutine() -> None:
     async def work(runtime: RealRuntime) -> None:
         scope = TaskScope(runtime.tasks, lambda: None)
         never = asyncio.sleep(1)

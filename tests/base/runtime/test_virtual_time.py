@@ -49,13 +49,13 @@ def race(seed: int) -> list[int]:
     return run(main, seed)
 
 
-def test_a_seed_repeats_and_seeds_differ() -> None:
+def test_same_seed_repeats_and_different_seeds_differ() -> None:
     assert [race(seed) for seed in range(10)] == [race(seed) for seed in range(10)]
     assert len({tuple(race(seed)) for seed in range(10)}) == 10
     assert len({tuple(race(seed)[:6]) for seed in range(10)}) > 3
 
 
-def test_a_deadlock_says_so() -> None:
+def test_deadlock_is_reported() -> None:
     async def main(runtime: Runtime) -> None:
         await asyncio.Event().wait()
 
@@ -64,7 +64,7 @@ def test_a_deadlock_says_so() -> None:
 
 
 @pytest.mark.parametrize("wait_for_ever", [True, False])
-def test_a_task_that_died_is_the_error_that_is_shown(wait_for_ever: bool) -> None:
+def test_error_of_failed_task_is_raised(wait_for_ever: bool) -> None:
     async def main(runtime: Runtime) -> None:
         async def dies() -> None:
             raise ZeroDivisionError

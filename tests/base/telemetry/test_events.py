@@ -1,4 +1,4 @@
-"""Events and metrics: quiet, cheap, and in the form that others read."""
+"""Events and metrics: level filtering, overhead and exposition format."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from elanus.base.telemetry.events import EVENTS_KEPT_MAX, Event, Events, Level
 from elanus.base.telemetry.metrics import Registry
 
 
-def test_only_loud_events_reach_the_sink_and_all_are_kept() -> None:
+def test_sink_is_filtered_by_level_and_all_events_are_buffered() -> None:
     shown: list[Event] = []
     events = Events(lambda: 42, sink=shown.append)
     node = events.bind(node="n1")

@@ -1,4 +1,4 @@
-"""The watch over the event loop tells of steps that hold it, and where they stood."""
+"""The event loop monitor reports blocking steps and their location."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ HELD_S = 0.1
 
 
 def compute(seconds: float) -> None:
-    """Keep the processor busy for so long, by this thread's own time."""
+    """Burn `seconds` of this thread's CPU time."""
     end_s = time.thread_time() + seconds
     while time.thread_time() < end_s:
         pass
 
 
 def watched(work: object, *, seconds: float) -> tuple[list[float], list[tuple[float, str]]]:
-    """What the watch told while the loop rested, did the work for so long, and rested again."""
+    """Return the monitor's reports while the loop idles, runs `work` for `seconds`, and idles again."""
     delays: list[float] = []
     steps: list[tuple[float, str]] = []
 
@@ -38,21 +38,21 @@ def watched(work: object, *, seconds: float) -> tuple[list[float], list[tuple[fl
 
 
 @pytest.mark.slow
-def test_a_step_that_computes_for_long_is_told() -> None:
+def test_long_computing_step_is_reported() -> None:
     delays, steps = watched(compute, seconds=0.3)
     assert max(delays) > HELD_S
     assert [held_s > HELD_S for held_s, _ in steps] == [True]
 
 
 @pytest.mark.slow
-def test_a_loop_that_is_only_kept_waiting_is_late_but_not_held() -> None:
-    """As by a machine that is busy with something else."""
+def test_descheduled_loop_is_late_but_not_blocked() -> None:
+    """Models a machine that is busy with other processes."""
     delays, steps = watched(time.sleep, seconds=0.3)
     assert max(delays) > HELD_S
     assert not steps
 
 
-def test_a_place_names_our_own_code() -> None:
+def test_reported_location_is_in_elanus_code() -> None:
     frames = []
 
     def told() -> None:

@@ -1,8 +1,8 @@
-"""Milvus's own clients for Go, Node and Java, over both transports: every integer stays exact, and texts, arrays of
-structs, nulls and undeclared keys go in and out as a first program of a user would have them.
+"""Milvus's Go, Node.js and Java clients, over both transports.
 
-Each language has a program of its own beside this file, with its packages pinned; they are fetched through the
-language's own tool. A language whose tool is missing, or whose packages cannot be fetched, is skipped with the reason.
+Integers stay exact, and texts, struct arrays, nulls and dynamic keys round-trip. Each language has a program next to
+this file, with pinned packages that its own package manager fetches. A language is skipped, with the reason, if its
+tool is missing or its packages cannot be fetched.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:2.8:build-classpat
 
 
 def needed(*programs: str) -> None:
-    """Skips where one of them is not installed."""
+    """Skip the test if any of the programs is not installed."""
     for program in programs:
         if shutil.which(program) is None:
             pytest.skip(f"needs {program}")
 
 
 def fetch(folder: Path, *command: str) -> None:
-    """Skips where the packages cannot be had."""
+    """Fetch the packages, or skip the test if that fails."""
     try:
         done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=FETCH_S_MAX)
     except subprocess.TimeoutExpired:

@@ -1,4 +1,4 @@
-"""Rows that go to a server as a file."""
+"""Handing rows to a server as a file for bulk import."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import pyarrow as pa
 from elanus.exchange.bulk_import import alike
 
 
-def test_batches_have_one_type_as_far_as_it_holds_their_values() -> None:
-    """As parts of a file of JSON may have whole numbers alone, or nothing. Each other type would be a file more."""
+def test_batches_share_one_type_where_values_allow() -> None:
+    """A batch of a JSON file may hold only integers or nulls, and each type change would need another file."""
     floats, wholes = pa.large_list(pa.float64()), pa.large_list(pa.int64())
     given = [pa.array([[0.5, 1]], floats), pa.array([[1, 2]], wholes), pa.nulls(1)]
     given += [pa.array([[1, 2**53 + 1]], wholes), pa.array([[3, 4]], wholes)]

@@ -1,4 +1,4 @@
-"""`elanus import` and `elanus export` as people use them, against a real server."""
+"""`elanus import` and `elanus export` against a real server."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ FILMS = """id;Title;Year;Rating;Comment
 
 
 def run(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[str, str]:
-    """A command that succeeds: what it says on standard output, and beside it."""
+    """Run a command that must succeed, and return its standard output and standard error."""
     main(words)
     said = capsys.readouterr()
     return said.out, said.err
 
 
 def fails(capsys: pytest.CaptureFixture[str], *words: str) -> str:
-    """A command that is refused: why."""
+    """Run a command that must fail, and return its error."""
     with pytest.raises(SystemExit):
         main(words)
     return capsys.readouterr().err
 
 
 def rows_in(path: Path) -> list[dict[str, Any]]:
-    """The objects of a file of JSON lines."""
+    """Return the objects of a JSON Lines file."""
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
-def test_in_and_out(
+def test_import_and_export(
     server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     films = tmp_path / "films.csv"
@@ -104,10 +104,10 @@ def test_into_a_collection_with_a_dynamic_field(
         assert found == {"id": 2, "colour": "blue"}, ending
 
 
-def test_a_whole_server(
+def test_migrating_a_whole_server(
     server: LocalServer, client: MilvusClient, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The collections of one database, and of all."""
+    """Covers the collections of one database and of all databases."""
     films, back = tmp_path / "films.csv", tmp_path / "films.jsonl"
     films.write_text(FILMS)
     other = LocalServer(tmp_path / "other").wait_ready()

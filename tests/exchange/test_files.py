@@ -1,4 +1,4 @@
-"""Tables as people have them: every spelling of one table is read as the same rows, or refused by line and reason."""
+"""Reading table files: every format variant yields the same rows, or an error with the line and reason."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ SPELLINGS: dict[str, Rewrite] = {
 
 
 def taken(*paths: Path, asked: Sequence[str] = (), embed: str = "") -> tuple[Proposal, pa.Table, list[RowFault]]:
-    """What is proposed for files, their rows as they are then written, and those that are not."""
+    """Return the proposed schema for the files, the converted rows and the rejected rows."""
     sources = [open_source(str(path), Choices()) for path in paths]
     proposal = propose("films", survey(sources, lambda count: None), sources, asked, embed)
     fitted = [
@@ -93,14 +93,14 @@ def taken(*paths: Path, asked: Sequence[str] = (), embed: str = "") -> tuple[Pro
 
 
 def save(folder: Path, content: str | bytes, name: str = "films.csv") -> Path:
-    """A file of this content."""
+    """Write a file with this content."""
     path = folder / name
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
     return path
 
 
 @pytest.mark.parametrize("name", SPELLINGS)
-def test_one_table_in_many_spellings(tmp_path: Path, name: str) -> None:
+def test_csv_variants_yield_the_same_table(tmp_path: Path, name: str) -> None:
     proposal, table, faults = taken(save(tmp_path, SPELLINGS[name](PLAIN)))
     assert {field: one.type for field, one in proposal.fields.items() if field in TYPES} == TYPES
     assert set(proposal.fields) - set(TYPES) <= {"no_vector"}
@@ -109,7 +109,7 @@ def test_one_table_in_many_spellings(tmp_path: Path, name: str) -> None:
     assert faults == []
 
 
-def test_the_same_rows_from_files_with_types(tmp_path: Path) -> None:
+def test_typed_formats_yield_the_same_rows(tmp_path: Path) -> None:
     objects = [dict(zip(TYPES, row, strict=True)) for row in ROWS]
     texts = [json.dumps({**one, "released": str(one["released"].date())}) for one in objects]
     pq.write_table(pa.Table.from_pylist(objects), tmp_path / "films.parquet")
@@ -139,7 +139,7 @@ def test_the_same_rows_from_files_with_types(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_asks_where_a_value_may_mean_two_things(
+def test_ambiguous_values_need_an_explicit_choice(
     tmp_path: Path, rows: str, message: str, asked: str, expected: list[Any]
 ) -> None:
     path = save(tmp_path, f"id{rows[1]}value\n{rows}")
@@ -148,7 +148,7 @@ def test_asks_where_a_value_may_mean_two_things(
     assert taken(path, asked=[asked])[1]["value"].to_pylist() == expected
 
 
-def test_keeps_as_text_what_numbers_would_lose(tmp_path: Path) -> None:
+def test_columns_stay_strings_if_numbers_would_lose_data(tmp_path: Path) -> None:
     columns = "zip,phone,size,code,none"
     path = save(tmp_path, f"{columns}\n01234,+49170123,5,1,-\n99999,+49170124,#DIV/0!,2,n/a\n00000,030,7,x,-\n")
     proposal, table, _ = taken(path)
@@ -175,7 +175,7 @@ def test_bad_rows_have_a_line_and_a_column(tmp_path: Path) -> None:
         taken(save(tmp_path, 'id,text\n1,a\n2,"b\n3,c\n4,d\n'))
 
 
-def test_vectors_documents_and_keys(tmp_path: Path) -> None:
+def test_vectors_json_and_keys_are_inferred(tmp_path: Path) -> None:
     path = save(tmp_path, 'key,embedding,more\na,"[0.5, 1]","{""a"": 1}"\nb,[ 2.  3.],\n')
     proposal, table, _ = taken(path)
     assert [field.type for field in proposal.fields.values()] == ["VARCHAR", "FLOAT_VECTOR", "JSON"]
@@ -199,7 +199,7 @@ def test_full_text_column_can_be_chosen_beside_an_embedded_one(tmp_path: Path) -
         propose("films", found, sources, (), "", words="id")
 
 
-def test_keys_beyond_the_largest_number_and_from_several_files(tmp_path: Path) -> None:
+def test_key_inference_with_uint64_and_several_files(tmp_path: Path) -> None:
     hashes = tmp_path / "hashes.parquet"
     pq.write_table(pa.table({"id": pa.array([2**64 - 1, 7], pa.uint64())}), hashes)
     proposal, table, faults = taken(hashes)
@@ -210,8 +210,8 @@ def test_keys_beyond_the_largest_number_and_from_several_files(tmp_path: Path) -
         assert taken(hashes, save(tmp_path, f"id\n{key}\n5\n"))[0].key[0] == expected
 
 
-def test_lists_of_objects_are_documents(tmp_path: Path) -> None:
-    """As programs write them: authors of a book, items of an order."""
+def test_lists_of_objects_become_json(tmp_path: Path) -> None:
+    """For example, the authors of a book or the items of an order."""
     rows = [{"id": 1, "authors": [{"name": "x"}, {"name": "y"}]}, {"id": 2, "authors": []}]
     pq.write_table(pa.Table.from_pylist(rows), tmp_path / "books.parquet")
     for path in (tmp_path / "books.parquet", save(tmp_path, "\n".join(map(json.dumps, rows)), "books.jsonl")):
@@ -222,8 +222,8 @@ def test_lists_of_objects_are_documents(tmp_path: Path) -> None:
     assert taken(alone)[1]["id"].to_pylist() == [1]
 
 
-def test_texts_of_json_in_files_without_a_type_for_it(tmp_path: Path) -> None:
-    """What `elanus export` writes comes back as it was, and what is a text in a file of JSON stays one."""
+def test_json_strings_in_formats_without_json_type(tmp_path: Path) -> None:
+    """The output of `elanus export` round-trips, and a string in a JSON file stays a string."""
     texts = ['{"a":1}', "[1]", '"x"', "7", None, "plain"]
     rows = [{"id": number, "more": text} for number, text in enumerate(texts)]
     pq.write_table(pa.Table.from_pylist(rows), tmp_path / "texts.parquet")
@@ -245,8 +245,8 @@ def test_texts_of_json_in_files_without_a_type_for_it(tmp_path: Path) -> None:
     )
 
 
-def test_documents_keep_their_letters(tmp_path: Path) -> None:
-    """Digits and signs of other scripts are numbers, and parts of a document stay what they are."""
+def test_json_content_is_not_unicode_normalized(tmp_path: Path) -> None:
+    """Digits and signs of other scripts parse as numbers, but JSON content is left unchanged."""
     path = save(tmp_path, 'id,more,size\n1,"{""t"": ""（①）ﬁ−1""}",１２\n2,"[""½""]",−3\n')
     proposal, table, _ = taken(path)
     assert [proposal.fields[name].type for name in ("more", "size")] == ["JSON", "INT64"]
@@ -254,8 +254,8 @@ def test_documents_keep_their_letters(tmp_path: Path) -> None:
     assert table["size"].to_pylist() == [12, -3]
 
 
-def test_long_texts_and_lists_with_gaps(tmp_path: Path) -> None:
-    """Whatever the installed pymilvus knows, all rows can be taken, but for texts that only Milvus 3 has a type for."""
+def test_long_texts_and_lists_with_nulls(tmp_path: Path) -> None:
+    """All rows can be imported with any pymilvus version, except texts that need Milvus 3's TEXT type."""
     gaps = [1, None, *range(10)]
     rows = [{"id": 1, "body": "x" * 70_000, "months": gaps}, {"id": 2, "body": "y", "months": [3] * 12}]
     path = tmp_path / "long.parquet"
@@ -270,7 +270,7 @@ def test_long_texts_and_lists_with_gaps(tmp_path: Path) -> None:
     assert [field.type for field in earlier.fields.values()] == ["INT64", "VARCHAR", "JSON"]
 
 
-def test_a_proposal_is_read_as_it_is_shown(tmp_path: Path) -> None:
+def test_printed_proposal_round_trips(tmp_path: Path) -> None:
     proposal, _, _ = taken(save(tmp_path, GERMAN))
     assert read_proposal(shown(proposal, {"title": ['a"\n#', "\x00"]}, ["a note"])) == proposal
     with pytest.raises(ProposalError, match="has no field x"):
@@ -283,7 +283,7 @@ NUMBERS = st.floats(-1e12, 1e12, allow_nan=False).map(lambda number: round(numbe
 
 
 @given(st.lists(NUMBERS, min_size=1, max_size=30), st.sampled_from([(".", ","), (",", "."), (",", " "), (".", "'")]))
-def test_grouped_numbers_come_back(numbers: list[float], marks: tuple[str, str]) -> None:
+def test_numbers_with_thousands_separators_round_trip(numbers: list[float], marks: tuple[str, str]) -> None:
     point, group = marks
     texts = [f"{number:,.3f}".replace(",", "#").replace(".", point).replace("#", group) for number in numbers]
     values, is_right = convert(DataType.DOUBLE, pa.array(texts, pa.large_string()), Spelling(point))
@@ -294,14 +294,14 @@ def test_grouped_numbers_come_back(numbers: list[float], marks: tuple[str, str])
     st.lists(st.datetimes(datetime(1000, 1, 1), datetime(9000, 1, 1)), min_size=1, max_size=30),
     st.sampled_from(["%Y-%m-%dT%H:%M:%S.%f", "%d.%m.%Y %H:%M:%S.%f", "%d/%m/%Y, %H:%M:%S.%f", "%d %b %Y %H:%M:%S.%f"]),
 )
-def test_times_come_back(times: list[datetime], form: str) -> None:
+def test_timestamps_round_trip(times: list[datetime], form: str) -> None:
     texts = [time.strftime(form.replace("%Y", f"{time.year:04}")) for time in times]
     values, is_right = convert(DataType.TIMESTAMPTZ, pa.array(texts, pa.large_string()), Spelling())
     assert is_right.all() and [value.replace(tzinfo=None) for value in values.to_pylist()] == times
 
 
 @given(st.text(max_size=20))
-def test_formulas_stay_texts(text: str) -> None:
+def test_spreadsheet_formulas_stay_strings(text: str) -> None:
     array = trimmed(pa.array([text], pa.large_string()))
     value = array[0].as_py()
     masked = pa.array([f"'{value}" if value and value[0] in "=+-@" else value], pa.large_string())
@@ -310,7 +310,7 @@ def test_formulas_stay_texts(text: str) -> None:
     )
 
 
-def test_exported_formulas_are_masked(tmp_path: Path) -> None:
+def test_exported_formulas_are_escaped(tmp_path: Path) -> None:
     table = pa.table({"id": [-1, 2], "text": pa.array(["=1+1", 'say "-1"'], pa.large_string())})
     path = tmp_path / "out.csv"
     assert export(table.to_reader(), CollectionSchema("c", ()), str(path), lambda count: None) == 2
@@ -318,7 +318,7 @@ def test_exported_formulas_are_masked(tmp_path: Path) -> None:
     assert taken(path)[1]["text"].to_pylist() == ["=1+1", 'say "-1"']
 
 
-def test_files_that_somebody_left_behind_go_once_nobody_is_at_work(tmp_path: Path) -> None:
+def test_leftover_files_are_deleted_when_directory_is_unused(tmp_path: Path) -> None:
     folder = tmp_path / "handed-over"
     with shared_folder(str(folder)):
         (folder / "mine.arrow").touch()
@@ -328,6 +328,6 @@ def test_files_that_somebody_left_behind_go_once_nobody_is_at_work(tmp_path: Pat
         assert list(folder.iterdir()) == []
 
 
-def test_nothing_is_loaded_before_it_is_asked_for() -> None:
+def test_importing_elanus_loads_no_heavy_library() -> None:
     code = "import elanus, sys; print([name for name in ('numpy', 'pyarrow', 'pymilvus') if name in sys.modules])"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "[]\n"

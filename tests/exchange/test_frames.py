@@ -1,4 +1,4 @@
-"""`elanus.write` and `elanus.read` on a real server: every type, every kind of table, one moment, honest faults."""
+"""`elanus.write` and `elanus.read` on a real server: all types and table libraries, consistent reads, and errors."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROWS = 3000
 
 
 def collection(client: MilvusClient, name: str, *fields: tuple[str, DataType, dict[str, Any]], **options: Any) -> str:
-    """A loaded collection of these fields."""
+    """Create and load a collection with these fields."""
     schema = MilvusClient.create_schema(**options)
     indexes = MilvusClient.prepare_index_params()
     for field, kind, more in fields:
@@ -40,17 +40,17 @@ VECTOR = ("vector", DataType.FLOAT_VECTOR, {"dim": 2})
 
 
 def vectors(rows: int, width: int, dtype: str) -> pa.Array:
-    """Lists of small whole numbers, which every type holds."""
+    """Return vectors of small integers, which every vector type represents exactly."""
     return pa.FixedSizeListArray.from_arrays(pa.array((np.arange(rows * width) % 100).astype(dtype)), width)
 
 
 def without_some(values: list[Any], every: int) -> list[Any]:
-    """The same with nulls."""
+    """Replace every `every`-th value with null."""
     return [None if place % every == 0 else value for place, value in enumerate(values)]
 
 
 @pytest.mark.parametrize("length", range(1, 9))
-def test_large_columns_lie_where_a_server_can_use_them(length: int) -> None:
+def test_large_columns_are_aligned_for_zero_copy(length: int) -> None:
     head = writing.RequestHead(writer.integer(1, 400), writer.text(3, "n" * length))
     parts = [writer.integer(7, 5), *writer.wrap(9, [b"v" * 100])]
     begin = head.before(parts)
@@ -58,7 +58,7 @@ def test_large_columns_lie_where_a_server_can_use_them(length: int) -> None:
     assert messages().InsertRequest.FromString(begin).collection_name == "n" * length
 
 
-def test_every_type_comes_back_as_it_was(client: MilvusClient) -> None:
+def test_every_type_round_trips(client: MilvusClient) -> None:
     name = collection(
         client,
         "types",
@@ -157,7 +157,7 @@ def test_every_kind_of_table(client: MilvusClient) -> None:
         assert back == {**PLAIN, "more": DOCUMENTS}, kind
 
 
-def test_reads_at_one_moment(client: MilvusClient) -> None:
+def test_read_uses_one_timestamp(client: MilvusClient) -> None:
     name = collection(client, "moment", KEY, VECTOR)
     table = {"id": np.arange(ROWS), "vector": np.zeros((ROWS, 2), np.float32)}
     elanus.write(client, name, table)
@@ -170,7 +170,7 @@ def test_reads_at_one_moment(client: MilvusClient) -> None:
     assert len(elanus.read(client, name).read_all()) == ROWS // 2 + ROWS
 
 
-def test_keys_of_text_lead_from_page_to_page(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pagination_by_string_keys(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reading, "PAGE_ROWS_MAX", 1)
     monkeypatch.setattr(reading, "FIRST_PAGE_ROWS", 1)
     keys = sorted(['a"b', "a\\", "a\\n", "a\nb", "a'", "a{x}", "a\x01", "€", "日本", "%", "😀"], key=str.encode)
@@ -179,7 +179,7 @@ def test_keys_of_text_lead_from_page_to_page(client: MilvusClient, monkeypatch: 
     assert elanus.read(client, name, filter='id != "x"').read_all()["id"].to_pylist() == keys
 
 
-def test_says_which_rows_are_at_fault(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_identify_the_invalid_rows(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writing, "REQUEST_ROWS_MAX", 10)
     name = collection(client, "faults", KEY, VECTOR, ("text", DataType.VARCHAR, {"max_length": 5}))
     table = {"id": np.arange(40), "vector": np.zeros((40, 2), np.float32), "text": ["short"] * 25 + ["longer"] * 15}
@@ -194,7 +194,7 @@ def test_says_which_rows_are_at_fault(client: MilvusClient, monkeypatch: pytest.
         elanus.write(client, name, [{"id": 1}])
 
 
-def test_keys_that_the_server_gives_and_rows_replaced(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_auto_ids_and_upsert(client: MilvusClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writing, "REQUEST_ROWS_MAX", 7)
     given = collection(client, "given", ("id", DataType.INT64, {"is_primary": True, "auto_id": True}), VECTOR)
     matrix = np.arange(60, dtype=np.float32).reshape(30, 2)
@@ -207,7 +207,7 @@ def test_keys_that_the_server_gives_and_rows_replaced(client: MilvusClient, monk
     assert elanus.read(client, replaced).read_all()["vector"].to_pylist() == matrix[-5:].tolist()
 
 
-def test_with_a_client_of_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_with_embedded_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ELANUS_RUNTIME_DIR", str(tmp_path / "run"))
     client = elanus.connect(tmp_path / "store")
     name = collection(client, "notes", KEY, VECTOR)

@@ -1,4 +1,4 @@
-"""Whatever a collection holds: what `elanus export` writes, `elanus import` brings to another with the same fields."""
+"""The output of `elanus export` can be imported into another collection with the same fields, for every type."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ ROWS = [
 
 
 def make(client: MilvusClient, name: str) -> None:
-    """A loaded collection with fields of these types."""
+    """Create and load a collection with fields of all tested types."""
     schema = MilvusClient.create_schema(enable_dynamic_field=True)
     schema.add_field("id", DataType.INT64, is_primary=True)
     indexes = MilvusClient.prepare_index_params()
@@ -88,12 +88,12 @@ def make(client: MilvusClient, name: str) -> None:
 
 
 def rows_of(client: MilvusClient, name: str) -> list[dict[str, Any]]:
-    """All rows, the undeclared keys of each as an object."""
+    """Return all rows, with each row's dynamic keys as an object."""
     rows = elanus.read(client, name).read_all().to_pylist()
     return [{**row, "$meta": json.loads(row["$meta"])} for row in rows]
 
 
-def test_there_and_back(server: LocalServer, client: MilvusClient, tmp_path: Path) -> None:
+def test_export_and_import_round_trip(server: LocalServer, client: MilvusClient, tmp_path: Path) -> None:
     make(client, "there")
     client.insert("there", ROWS)
     expected = rows_of(client, "there")

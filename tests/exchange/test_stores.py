@@ -1,4 +1,4 @@
-"""What other stores hold, by their own packages, and whole collections of Milvus servers."""
+"""Importing from LanceDB and Chroma, and copying whole Milvus collections."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.exchange.proposal import propose, survey
 pytestmark = pytest.mark.slow
 
 
-def test_a_whole_collection(client: MilvusClient) -> None:
+def test_copying_a_whole_collection(client: MilvusClient) -> None:
     schema = MilvusClient.create_schema(auto_id=True, enable_dynamic_field=True)
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
@@ -43,7 +43,7 @@ def test_a_whole_collection(client: MilvusClient) -> None:
 
 
 def check(source: TableSource) -> None:
-    """The rows of `stored` are proposed and read as they are."""
+    """Assert that the source's schema is inferred and its rows are read unchanged."""
     proposal = propose("c", survey([source], lambda count: None), [source], (), "")
     fields = {name: field.type for name, field in proposal.fields.items()}
     assert fields | {"id": "VARCHAR", "embedding": "FLOAT_VECTOR", "year": "INT64"} == fields

@@ -61,7 +61,7 @@ _FILLERS: dict[str, Any] = {"s": "", "ai": [], "as_": [], "st[a]": [], "st[b]": 
 
 
 class MemorySource:
-    """Rows as a source that keeps shreds."""
+    """An in-memory column source with a JSON shred cache."""
 
     def __init__(self, rows: list[Row]) -> None:
         self.row_count = len(rows)
@@ -69,12 +69,12 @@ class MemorySource:
         self._columns = {field.field_id: column_of(field.name, rows) for field in SCHEMA.fields if _stored(field)}
 
     def column(self, field_id: int) -> Column:
-        """All values of a field."""
+        """Return all values of a field."""
         return self._columns[field_id]
 
     @property
     def batch(self) -> Batch:
-        """The rows as a batch."""
+        """Return the rows as a batch."""
         return Batch(self.row_count, self._columns)
 
 
@@ -83,7 +83,7 @@ def _stored(field: FieldSchema) -> bool:
 
 
 def column_of(name: str, rows: list[Row]) -> Column:
-    """One field of the rows as a column, fillers where NULL."""
+    """Return one field of the rows as a column, with filler values for NULL."""
     cells = [row.get(name) for row in rows]
     valid = np.array([cell is not None for cell in cells], np.bool_)
     mask = None if valid.all() else valid
@@ -106,7 +106,7 @@ class Document:
 
 @dataclass(frozen=True)
 class Case:
-    """A filter text and its truth on a row."""
+    """A filter expression and its truth value on a row."""
 
     text: str
     truth: Callable[[Row], Truth]
@@ -135,7 +135,7 @@ def _maybe(values: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
 
 
 def _with_parts(row: Row) -> Row:
-    """The row with the parts of its structs as columns of their own."""
+    """Return the row with each struct sub-field as a column of its own."""
     return {**row, "st[a]": [a for a, _ in row["st"]], "st[b]": [b for _, b in row["st"]]}
 
 
@@ -167,13 +167,13 @@ ROWS = st.lists(
 
 
 def quoted(text: str) -> str:
-    """A string literal."""
+    """Return a string literal."""
     body = text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
     return f'"{body}"'
 
 
 def literal(value: Any) -> str:
-    """A constant as filter text."""
+    """Format a constant as filter text."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, str):
@@ -200,41 +200,41 @@ MISSING = object()
 
 
 def narrowed(name: str, value: Any) -> Any:
-    """A constant as the field sees it: FLOAT compares in 32 bits."""
+    """Convert a constant to the field's precision: FLOAT compares in 32 bits."""
     return float(np.float32(value)) if name == "f" else value
 
 
 def stored(name: str, value: Any) -> Any:
-    """A row's value as the field stores it."""
+    """Convert a row's value to the field's stored form."""
     return float(np.float32(value)) if name == "f" else value
 
 
 def ordered(value: Any) -> Any:
-    """A key that orders strings by bytes."""
+    """Return a sort key that orders strings by bytes."""
     return value.encode() if isinstance(value, str) else value
 
 
 def is_number(value: Any) -> bool:
-    """An int or float, not a bool."""
+    """Return whether the value is an int or float, but not a bool."""
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
 def same_class(left: Any, right: Any) -> bool:
-    """Whether two JSON scalars can be compared at all."""
+    """Return whether two JSON scalars are comparable."""
     if is_number(left) and is_number(right):
         return True
     return type(left) is type(right) and isinstance(left, str | bool)
 
 
 def json_number(value: Any, constant: Any) -> tuple[Any, Any]:
-    """Both sides as they are compared: exactly if both are integers, else as doubles."""
+    """Convert both operands for comparison: exact if both are integers, otherwise doubles."""
     if isinstance(value, int) and isinstance(constant, int):
         return value, constant
     return float(value), float(constant)
 
 
 def json_compare(value: Any, operator: str, constant: Any) -> bool:
-    """A JSON scalar against a constant; mismatch is FALSE, and TRUE for !=."""
+    """Compare a JSON scalar with a constant; a type mismatch is FALSE, or TRUE for !=."""
     if operator == "!=":
         return not json_compare(value, "==", constant)
     if value is MISSING or not same_class(value, constant):
@@ -245,7 +245,7 @@ def json_compare(value: Any, operator: str, constant: Any) -> bool:
 
 
 def at_path(document: Any, path: tuple[str | int, ...]) -> Any:
-    """The value at a path; MISSING where there is none or it is null."""
+    """Return the value at a path, or MISSING if it is absent or null."""
     for step in path:
         if isinstance(step, str):
             document = document.get(step) if isinstance(document, dict) else None
@@ -255,7 +255,7 @@ def at_path(document: Any, path: tuple[str | int, ...]) -> Any:
 
 
 def is_solid(value: Any) -> bool:
-    """What EXISTS asks."""
+    """Return whether EXISTS is true for the value."""
     if isinstance(value, dict):
         return any(is_solid(item) for item in value.values())
     if isinstance(value, list):
@@ -264,14 +264,14 @@ def is_solid(value: Any) -> bool:
 
 
 def strictly_equal(left: Any, right: Any) -> bool:
-    """Same types, values and order, at every depth."""
+    """Compare types, values and order at every depth."""
     if isinstance(left, list) and isinstance(right, list):
         return len(left) == len(right) and all(map(strictly_equal, left, right))
     return type(left) is type(right) and left == right and not isinstance(left, dict)
 
 
 def like_bytes(pattern: str) -> re.Pattern[bytes]:
-    """The general LIKE engine as a regular expression over bytes, for patterns without backslashes."""
+    """Translate a LIKE pattern without backslashes into a regular expression over bytes."""
     pieces = [b".*" if byte == 37 else b"." if byte == 95 else re.escape(bytes([byte])) for byte in pattern.encode()]
     return re.compile(b"".join(pieces), re.DOTALL)
 
@@ -282,7 +282,7 @@ def wrap64(value: int) -> int:
 
 
 def arithmetic(value: Any, symbol: str, constant: Any) -> Any:
-    """C arithmetic: wrapping, truncating integers or doubles."""
+    """Apply C arithmetic: integers wrap and truncate, and other numbers are doubles."""
     if isinstance(value, int):
         if symbol in "/%":
             quotient = abs(value) // abs(constant) * (1 if (value < 0) == (constant < 0) else -1)
@@ -296,19 +296,19 @@ def arithmetic(value: Any, symbol: str, constant: Any) -> Any:
 
 
 def kleene_not(value: Truth) -> Truth:
-    """NOT in three values."""
+    """Three-valued NOT."""
     return None if value is None else not value
 
 
 def kleene_and(values: list[Truth]) -> Truth:
-    """AND in three values."""
+    """Three-valued AND."""
     if any(value is False for value in values):
         return False
     return None if None in values else True
 
 
 def kleene_or(values: list[Truth]) -> Truth:
-    """OR in three values."""
+    """Three-valued OR."""
     return kleene_not(kleene_and([kleene_not(value) for value in values]))
 
 
@@ -341,7 +341,7 @@ _JSON_CONSTANTS = st.one_of(st.booleans(), SMALL, INT64, FLOATS, STRINGS)
 
 @st.composite
 def field_compare(draw: st.DrawFn) -> Case:
-    """`field op constant`, either way round."""
+    """`field op constant`, in either operand order."""
     name = draw(st.sampled_from(sorted(_FIELDS)))
     operator, constant = draw(OPERATORS), draw(_FIELDS[name])
     flipped = {"<": ">", ">": "<", "<=": ">=", ">=": "<="}.get(operator, operator)
@@ -435,7 +435,7 @@ def json_membership(draw: st.DrawFn) -> Case:
 
 @st.composite
 def between(draw: st.DrawFn) -> Case:
-    """`low < field <= high` and the other way round."""
+    """`low < field <= high`, ascending or descending."""
     name = draw(st.sampled_from(["i8", "i64", "d", "s"]))
     low, high = sorted([draw(_FIELDS[name]), draw(_FIELDS[name])], key=ordered)
     first, second = (
@@ -472,17 +472,17 @@ def json_between(draw: st.DrawFn) -> Case:
 
 
 TEXT_TARGETS = {"s": "s", "as_[1]": "as_", 'j["a"]': "j"}
-"""What a pattern is held against, and the field it is in."""
+"""Each pattern match target, and the field that contains it."""
 
 
 def is_null_at(row: Row, target: str) -> bool:
-    """Whether the field is null, or the element of it that is meant."""
+    """Return whether the target field or array element is null."""
     value = row[TEXT_TARGETS[target]]
     return value is None or (target == "as_[1]" and len(value) > 1 and value[1] is None)
 
 
 def text_at(row: Row, target: str) -> str | None:
-    """The text there, in a row that has no null there."""
+    """Return the string at a target that is not null."""
     value = row[TEXT_TARGETS[target]]
     if target == "as_[1]":
         value = value[1] if len(value) > 1 else None
@@ -558,7 +558,7 @@ Element = tuple[int | None, str | None]
 
 
 def of_part(place: int, passes: Callable[[Any], bool]) -> Callable[[Element], Truth]:
-    """A predicate over one part of an element, UNKNOWN where that is null."""
+    """Return a predicate over one sub-field of an element, UNKNOWN if that is null."""
     return lambda element: None if element[place] is None else passes(element[place])
 
 
@@ -597,7 +597,7 @@ def element_predicate(draw: st.DrawFn) -> tuple[str, Callable[[Element], Truth]]
 
 @st.composite
 def struct_leaf(draw: st.DrawFn) -> Case:
-    """MATCH_*, lengths and parts of struct arrays."""
+    """MATCH_*, lengths and sub-fields of struct arrays."""
     kind = draw(st.sampled_from(["any", "all", "least", "most", "exact", "length", "vectors", "part", "element"]))
     operator, constant = draw(OPERATORS), draw(SMALL)
     if kind == "length":
@@ -626,7 +626,7 @@ def struct_leaf(draw: st.DrawFn) -> Case:
     call = draw(st.sampled_from([f"match_{kind}", f"MATCH_{kind.upper()}"]))
 
     def truth(row: Row) -> Truth:
-        """An element that is neither true nor false does not pass."""
+        """An element whose predicate is UNKNOWN does not match."""
         return wanted[kind](sum(passes(element) is True for element in row["st"]), len(row["st"]))
 
     return Case(f"{call}(st, {text}{option})", truth)
@@ -645,7 +645,7 @@ def null_test(draw: st.DrawFn) -> Case:
         name, index, negated = draw(st.sampled_from(["ai", "as_"])), draw(st.integers(0, 3)), draw(st.booleans())
 
         def is_null(row: Row) -> bool:
-            """Also where the array has no such element."""
+            """A missing array element also counts as null."""
             return row[name] is None or index >= len(row[name]) or row[name][index] is None
 
         return Case(f"{name}[{index}] is {'not ' * negated}null", lambda row: is_null(row) != negated)

@@ -23,7 +23,7 @@ from tests.expr.reference import INT64, SCHEMA, MemorySource, Row
 
 
 class Columns:
-    """A source of given columns; `sorted_field_id` names the one in ascending order."""
+    """A source of given columns; `sorted_field_id` names the one sorted in ascending order."""
 
     def __init__(self, columns: dict[int, Column], sorted_field_id: int = -1) -> None:
         self.row_count = len(next(iter(columns.values())))
@@ -31,7 +31,7 @@ class Columns:
         self._columns = columns
 
     def column(self, field_id: int) -> Column:
-        """All values of a field."""
+        """Return all values of a field."""
         return self._columns[field_id]
 
 
@@ -59,8 +59,7 @@ TEMPLATES = [
 
 
 @pytest.mark.parametrize(("text", "templates", "plain"), TEMPLATES)
-def test_templates_mean_their_values(text: str, templates: dict[str, object], plain: str) -> None:
-    """A template is as if its value had been written."""
+def test_templates_equal_inlined_values(text: str, templates: dict[str, object], plain: str) -> None:
     filled, written = parse_filter(text, SCHEMA, templates), parse_filter(plain, SCHEMA)
     rows = [_row(i64=n, s="ab"[n % 2], b=n > 2, d=n / 4) for n in range(6)]
     assert evaluate(filled, MemorySource(rows)).tolist() == evaluate(written, MemorySource(rows)).tolist()
@@ -83,13 +82,12 @@ def test_filters_with_templates_are_bound_once() -> None:
 @pytest.mark.parametrize(
     ("one", "other"), [(math.inf, math.nan), (1, 1.0), (True, 1), ("1", 1), ([1], [1.0]), (math.inf, -math.inf)]
 )
-def test_template_values_are_told_apart(one: object, other: object) -> None:
+def test_template_keys_distinguish_similar_values(one: object, other: object) -> None:
     """Values that some encodings confuse."""
     assert filters.template_key({"x": one}) != filters.template_key({"x": other})
 
 
-def test_cache_keys_tell_templates_apart() -> None:
-    """Equal texts with other values are other filters."""
+def test_cache_keys_include_template_values() -> None:
     first, second = (parse_filter("i64 in {x}", SCHEMA, {"x": np.array([value])}) for value in (1, 2))
     assert first.cache_key is not None
     assert first.cache_key != second.cache_key
@@ -110,7 +108,7 @@ BAD_TEMPLATES: list[tuple[str, dict[str, object], str]] = [
 
 @pytest.mark.parametrize(("text", "templates", "fragment"), BAD_TEMPLATES)
 def test_bad_templates(text: str, templates: dict[str, object], fragment: str) -> None:
-    """Refused like literals of the same type."""
+    """They are rejected like literals of the same type."""
     with pytest.raises(FilterError) as caught:
         parse_filter(text, SCHEMA, templates)
     assert fragment in caught.value.message
@@ -145,7 +143,7 @@ LIKES = [
 
 @pytest.mark.parametrize(("pattern", "value", "expected"), LIKES)
 def test_like(pattern: str, value: str, expected: bool) -> None:
-    """Both readings of a backslash, and `_` as one byte."""
+    """Covers both interpretations of a backslash, and `_` as one byte."""
     assert compile_like(pattern).matches(pa.array([value], pa.large_string())).tolist() == [expected]
 
 
@@ -157,8 +155,8 @@ def test_simple_shapes_avoid_the_general_engine() -> None:
     ]  # fmt: skip
 
 
-def test_random_sample_keeps_a_share_of_what_passed() -> None:
-    """At least one row; the share is of the rows that pass the rest; the draw comes from the door of chance."""
+def test_random_sample_keeps_a_fraction_of_matching_rows() -> None:
+    """It keeps at least one row, and draws from the injected random source."""
     source = _integers(1000)
     for text, kept in [
         ("random_sample(0.1)", 100),
@@ -178,8 +176,8 @@ def test_random_sample_keeps_a_share_of_what_passed() -> None:
         evaluate(parse_filter("random_sample(0.5)", SCHEMA), source)
 
 
-def test_primary_keys_are_read_off() -> None:
-    """Alone or and-ed; exact only if there is nothing else."""
+def test_primary_keys_are_extracted() -> None:
+    """Keys are found alone or under AND, and are exact only if there is no other condition."""
     for text, keys, exact in [
         ("pk == 5", [5], True),
         ("5 == pk", [5], True),
@@ -230,7 +228,7 @@ def test_intervals_follow_the_calendar(moment: str, interval: str, expected: str
     assert evaluate(parse_filter(text, SCHEMA), source).tolist()[1]
 
 
-def test_naive_moments_are_read_in_the_request_zone() -> None:
+def test_naive_timestamps_use_the_request_time_zone() -> None:
     """UTC unless a zone is named; an offset in the text wins."""
     source = Columns({113: Column(np.array(["2025-06-15T12:00:00"], "M8[us]").astype(np.int64))})
     for text, zone, expected in [
@@ -244,8 +242,8 @@ def test_naive_moments_are_read_in_the_request_zone() -> None:
         parse_filter("pk == 1", SCHEMA, timezone="Mars/Base")
 
 
-def test_json_corners() -> None:
-    """Huge integers, numbers beyond doubles, half characters, no characters; what is not JSON is corruption."""
+def test_json_edge_cases() -> None:
+    """Covers huge integers, numbers beyond doubles, lone surrogates and invalid bytes; invalid JSON is corruption."""
     documents = [
         b'{"a": 18446744073709551616}',
         b'{"a": 1e999}',
@@ -269,7 +267,7 @@ def test_json_corners() -> None:
 
 
 def test_shred_cache_is_bounded() -> None:
-    """Old paths leave; a sliced column decodes its own rows only."""
+    """Old paths are evicted, and a sliced column decodes only its own rows."""
     cache = ShredCache()
     column = Column(pa.array([b"1", b'"x"', b"2.5"], pa.large_binary())).slice(1, 3)
     shred = shred_column(column, ())
@@ -281,7 +279,7 @@ def test_shred_cache_is_bounded() -> None:
 
 
 def test_sliced_and_empty_arrays() -> None:
-    """Offsets of a slice start elsewhere; a column without any element still answers."""
+    """A slice's offsets do not start at 0, and a column may have no elements at all."""
     arrays = pa.array([[1], [2, 3], [], [3]], pa.large_list(pa.int64()))
     sliced = Columns({108: Column(arrays).slice(1, 4)})
     assert evaluate(parse_filter("array_contains(ai, 3)", SCHEMA), sliced).tolist() == [True, False, True]
@@ -328,7 +326,7 @@ def test_number_sets_agree_with_python_sets(values: list[int], probes: list[int]
     st.sampled_from(["==", "!=", "<", "<=", ">", ">="]),
     st.one_of(st.integers(-22, 22), st.sampled_from([2**63 - 1, -(2**63)])),
 )
-def test_sorted_sources_answer_like_others(keys: list[int], form: str, operator: str, constant: int) -> None:
+def test_sorted_sources_give_the_same_results(keys: list[int], form: str, operator: str, constant: int) -> None:
     """Binary search over ascending keys gives what the comparison gives."""
     if form != "pk {} {}":
         constant = max(min(constant, 22), -22)

@@ -1,4 +1,4 @@
-"""Filters answered by scalar indexes give the rows that a scan gives, whatever field, type and predicate."""
+"""Filters evaluated with scalar indexes match a scan, for every field, type and predicate."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.model.index import IndexDefinition
 from tests.expr.reference import CASES, LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
 
 _SETTINGS = settings(max_examples=20, deadline=None, suppress_health_check=list(HealthCheck))
-"""Three filters each: rows take longer to draw and to index."""
+"""Each example checks three filters, because generating and indexing the rows is the expensive part."""
 PICKS = st.lists(st.integers(0, 11), max_size=6)
 _TYPES = {
     "pk": ("INVERTED", "STL_SORT"),
@@ -58,7 +58,7 @@ DEFINITIONS = _definitions()
 
 
 def built(definition: IndexDefinition, source: Any, schema: Any = SCHEMA) -> ScalarIndex:
-    """The index over a column of a source, written and mapped."""
+    """Build, write and map the index of a source's column."""
     field = schema.field_by_id(definition.field_id)
     parts = build_scalar(definition, field, source.column(definition.field_id))
     data = np.frombuffer(b"".join(parts), np.uint8).data.toreadonly()
@@ -66,7 +66,7 @@ def built(definition: IndexDefinition, source: Any, schema: Any = SCHEMA) -> Sca
 
 
 class IndexedRows(MemorySource):
-    """Rows with indexes that are asked whatever it costs."""
+    """Rows whose indexes are always used, regardless of cost."""
 
     def __init__(self, rows: list[Row], definitions: list[IndexDefinition]) -> None:
         super().__init__(rows)
@@ -74,7 +74,7 @@ class IndexedRows(MemorySource):
         self._built: dict[int, list[ScalarIndex]] = {}
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """The answer of the first index that has one, for nothing."""
+        """Return the result of the first applicable index, at zero cost."""
         if isinstance(leaf, ColumnCompare):
             return None
         field_id = leaf.operand.field_id
@@ -102,8 +102,8 @@ def _check(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: An
 @given(
     st.tuples(LEAVES, LEAVES, LEAVES), ROWS, st.lists(st.integers(0, 11), max_size=6), st.randoms(use_true_random=False)
 )
-def test_leaves_agree_with_the_twin(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: Any) -> None:
-    """Every kind of leaf over rows all of whose fields and paths are indexed in every way."""
+def test_leaves_match_reference(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: Any) -> None:
+    """Covers every kind of leaf, with all index types on all fields and paths."""
     _check(cases, rows, picks, order)
 
 
@@ -112,7 +112,7 @@ def test_leaves_agree_with_the_twin(cases: tuple[Case, ...], rows: list[Row], pi
 @given(
     st.tuples(CASES, CASES, CASES), ROWS, st.lists(st.integers(0, 11), max_size=6), st.randoms(use_true_random=False)
 )
-def test_trees_agree_with_the_twin(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: Any) -> None:
+def test_trees_match_reference(cases: tuple[Case, ...], rows: list[Row], picks: list[int], order: Any) -> None:
     """Nested and/or/not."""
     _check(cases, rows, picks, order)
 
@@ -145,8 +145,8 @@ ANSWERED = [
 
 
 @pytest.mark.parametrize(("index_type", "name", "text"), ANSWERED)
-def test_what_an_index_answers(index_type: str, name: str, text: str) -> None:
-    """The trace says what answered; without the index it was a scan, with the same rows."""
+def test_index_is_used_for_supported_predicates(index_type: str, name: str, text: str) -> None:
+    """The trace names the index; without it, a scan returns the same rows."""
     rows = [
         {**_ROW, "pk": number, **({name: None} if number % 5 == 0 and name != "pk" else {})} for number in range(20)
     ]

@@ -1,4 +1,4 @@
-"""Long filters: read by short cuts, and bound once, with the outcome of the ordinary road."""
+"""Long filters use parser fast paths and are bound once, with the same results as the general path."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ TERMS = ("{name} == {value}", "{name}=={value}", "({name} == {value})", "{name} 
 
 
 def outcome(text: str, templates: dict[str, object] | None = None) -> list[int] | str:
-    """The rows that pass, or the reason of the refusal."""
+    """Return the matching rows, or the error message."""
     try:
         return np.flatnonzero(evaluate(parse_filter(text, SCHEMA, templates), SOURCE)).tolist()
     except FilterError as error:
@@ -38,7 +38,7 @@ def outcome(text: str, templates: dict[str, object] | None = None) -> list[int] 
 
 
 def chained(random_: random.Random) -> str:
-    """Terms joined by `or`, most of them equalities on one field, perhaps inside something else."""
+    """Return an `or` chain, mostly of equalities on one field, sometimes nested in another expression."""
     name = random_.choice(("i64", "s", "f", "j", "unknown"))
     kinds = random_.choice((LITERALS, ("1", "2", "30"), ("'x'", "'y'")))
     terms = [TERMS[0].format(name=name, value=random_.choice(kinds)) for _ in range(random_.randint(2, 12))]
@@ -51,8 +51,8 @@ def chained(random_: random.Random) -> str:
     )
 
 
-def test_chains_of_equalities_mean_what_their_terms_mean(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The short cut and the ordinary road give one tree, or one refusal."""
+def test_equality_chain_fast_path_matches_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Both paths give the same tree or the same error."""
     random_ = random.Random(11)
     shortened = 0
     for _ in range(600):
@@ -78,16 +78,16 @@ def _tokens(text: str) -> list[lexer.Token]:
 
 @pytest.mark.parametrize("separator", [",", ", ", " ,\n"])
 @pytest.mark.parametrize("field", ["i64", "f", "j", "s"])
-def test_long_lists_of_integers_mean_their_numbers(field: str, separator: str) -> None:
-    """Read in pieces, as from a template."""
+def test_long_integer_lists_match_templates(field: str, separator: str) -> None:
+    """Such lists are parsed in chunks."""
     numbers = [7 * number - 9000 * 7 for number in range(12_000)]
     text = f"{field} in [{separator.join(map(str, numbers))}]"
     assert outcome(text) == outcome(f"{field} in {{numbers}}", {"numbers": numbers})
 
 
 @pytest.mark.parametrize("end", ["1,,2", "1 2", "01", "1, x", "99999999999999999999", "1.5", "1,", "-", "'a'"])
-def test_long_lists_that_are_not_all_integers_take_the_ordinary_road(end: str) -> None:
-    """What is wrong, or different, at their end is seen."""
+def test_long_mixed_lists_use_general_path(end: str) -> None:
+    """An invalid or non-integer element at the end is noticed."""
     short, long = outcome(f"f in [1, {end}]"), outcome(f"f in [{'1, ' * 20_000}{end}]")
     assert isinstance(short, list) == isinstance(long, list)
     assert isinstance(short, str) or short == long
@@ -98,14 +98,14 @@ def _id(name: str) -> int:
 
 
 def test_long_lists_of_strings_are_sorted_by_their_bytes() -> None:
-    """Arrow's order and Python's are one."""
+    """Arrow and Python must agree on the order."""
     texts = [f"{number % 977}é{number}" if number % 3 else f"{number}\U0001f600" for number in range(3000)]
     found = filters.field_values(parse_filter(f"s in {texts + texts}", SCHEMA), _id("s"))
     assert found == sorted(texts, key=str.encode)
 
 
-def test_long_filters_are_kept_within_their_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One read binds a long filter once; the oldest go when there is no room."""
+def test_long_filter_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A read binds a long filter once; the oldest entries are evicted when the cache is full."""
     monkeypatch.setattr(filters, "LONG_CHARACTERS_MAX", 100_000)
     texts = [f"pk in {list(range(start, start + 6000))}" for start in range(100_000, 400_000, 100_000)]
     first = parse_filter(texts[0], SCHEMA)

@@ -1,5 +1,7 @@
-"""Packed sets against plain ones. Bitmaps are packed here by a writer that knows all kinds of containers; with a
-pymilvus that packs them itself, its own are read, too."""
+"""Roaring bitmaps and Bloom filters, checked against plain sets.
+
+A local writer produces all container types. If the installed pymilvus can serialize sets, its output is tested too.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def packed_container(members: Sequence[int], *, in_runs: bool) -> bytes:
 
 
 def packed_half(keys: dict[int, list[int]], *, in_runs: bool) -> bytes:
-    """The 32-bit bitmap of members by their upper 16 bits."""
+    """Serialize a 32-bit bitmap from members grouped by their upper 16 bits."""
     count = len(keys)
     head = struct.pack("<II", 12346, count)
     if in_runs:
@@ -75,7 +77,7 @@ def packed(members: Sequence[int], *, in_runs: bool) -> bytes:
 # --- tests ----------------------------------------------------------------------------------------------------------
 @settings(max_examples=100, deadline=None)
 @given(SETS, st.lists(INTEGERS, max_size=20), st.booleans())
-def test_bitmaps_hold_their_members_alone(members: list[int], others: list[int], in_runs: bool) -> None:
+def test_bitmaps_contain_exactly_their_members(members: list[int], others: list[int], in_runs: bool) -> None:
     found = RoaringBitmap.of(packed(members, in_runs=in_runs))
     asked = [*members, *others, *(one + 1 for one in members if one < 2**63 - 1)]
     assert found.contains(np.array(asked, np.int64)).tolist() == [one in members for one in asked]
@@ -94,7 +96,7 @@ def test_hashes() -> None:
     assert hashes_of(pa.array(texts, pa.large_string())[1:3]).tolist() == expected[1:3]
 
 
-def test_sets_that_pymilvus_packs() -> None:
+def test_sets_serialized_by_pymilvus() -> None:
     bloom, roaring = (
         pytest.importorskip(f"pymilvus.client.{name}_filter", reason="the installed pymilvus packs no sets")
         for name in ("bloom", "roaring")

@@ -1,5 +1,4 @@
-"""Filters as people write them who come from Python, SQL or MongoDB: the refusal says what to write instead, and what
-it says to write is accepted."""
+"""Errors for Python, SQL or MongoDB syntax in filters suggest a replacement, and that replacement is valid."""
 
 from __future__ import annotations
 
@@ -59,13 +58,13 @@ WAYS_OUT = (
     ("plain quotes: 'a'", "name == 'a'", ("name == “a”",)),
     ("a string as: \\'", "name == 'it\\'s'", ("name == 'it''s'",)),
 )
-"""Words of the message, a filter that does what they say, and filters that are refused with them."""
+"""A message fragment, a filter that follows its advice, and filters that are rejected with it."""
 
 
 @pytest.mark.parametrize(
     ("words", "accepted", "refused"), [(words, way, text) for words, way, texts in WAYS_OUT for text in texts]
 )
-def test_a_refusal_names_the_way_out(words: str, accepted: str, refused: str) -> None:
+def test_error_suggests_valid_syntax(words: str, accepted: str, refused: str) -> None:
     for schema in SCHEMAS:
         parse_filter(accepted, schema)
         with pytest.raises(FilterError) as caught:
@@ -87,19 +86,19 @@ def test_a_refusal_names_the_way_out(words: str, accepted: str, refused: str) ->
         ("n == 1 order by n", "parameters of the call"),
         ("name == 'x", "a string is not closed"),
         (r"name == '\ud83d'", "an escape is an unpaired surrogate"),
-        # What looks like another fault, and is none.
+        # These look like a different mistake, but are not.
         ("n is null and name == 1", "write strings in quotes"),
         ("name == ' = None' and n == 'x'", "write numbers without quotes"),
     ],
 )
-def test_a_refusal_names_the_cause(text: str, way_out: str) -> None:
+def test_error_names_the_cause(text: str, way_out: str) -> None:
     with pytest.raises(FilterError) as caught:
         parse_filter(text, SCHEMAS[0])
     assert way_out in caught.value.message.rpartition("; ")[2]
 
 
-def test_both_halves_of_a_character_are_one() -> None:
-    """As JSON writes what lies beyond 16 bits."""
+def test_surrogate_pair_is_one_character() -> None:
+    """JSON escapes characters beyond 16 bits this way."""
     root = parse_filter(r'name == "\ud83d\ude00!"', SCHEMAS[0]).root
     assert isinstance(root, Compare)
     assert root.value == "😀!"

@@ -1,4 +1,4 @@
-"""Strings that spell numbers, at the path of an index with a cast function: compared as these, indexed or not."""
+"""Numeric strings at a JSON path whose index has a cast function compare as numbers, with or without the index."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ COMPARISONS = {
 
 
 class Rows:
-    """Documents as a source, with indexes that are asked whatever it costs."""
+    """A source of JSON documents whose indexes are always used, regardless of cost."""
 
     def __init__(self, documents: list[Any], definitions: tuple[IndexDefinition, ...] = ()) -> None:
         self.row_count = len(documents)
@@ -51,11 +51,11 @@ class Rows:
         return load_scalar("INVERTED", np.frombuffer(data, np.uint8).data.toreadonly())
 
     def column(self, field_id: int) -> Column:
-        """The documents."""
+        """Return the documents."""
         return self._column
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """The answer of the first index that has one."""
+        """Return the result of the first applicable index."""
         asked = () if isinstance(leaf, ColumnCompare) else (one.lookup(leaf) for one in self._indexes)
         found = next((one for one in asked if one is not None), None)
         if found is None:
@@ -99,7 +99,7 @@ CONSTANT = st.one_of(st.integers(-5, 5), st.floats(-5, 5).map(lambda value: roun
     st.permutations(DEFINITIONS),
     st.integers(0, 2),
 )
-def test_the_rows_of_the_twin_with_and_without_indexes(
+def test_results_match_reference_with_and_without_indexes(
     documents: list[Any], symbol: str, constant: float, definitions: list[IndexDefinition], count: int
 ) -> None:
     source = Rows(documents, tuple(definitions[:count]))
@@ -116,8 +116,8 @@ def test_the_rows_of_the_twin_with_and_without_indexes(
         assert evaluate(parse_filter(text, SCHEMA, casts=CASTS), source).tolist() == wanted, text
 
 
-def test_what_answers() -> None:
-    """The index where numbers are compared, at that path alone and only for filters that ask for casts."""
+def test_when_the_cast_index_is_used() -> None:
+    """The index serves only numeric comparisons at its path, and only in filters with casts enabled."""
     source = Rows([{"p": str(number), "q": str(number)} for number in range(50)], DEFINITIONS[:1])
     for text, casts, answered_by, count in (
         ("doc['p'] > 40", CASTS, "INVERTED", 9),
@@ -133,6 +133,6 @@ def test_what_answers() -> None:
         assert (trace, int(found.sum())) == ([answered_by], count), text
 
 
-def test_filters_with_and_without_casts_are_kept_apart() -> None:
+def test_casts_are_part_of_the_cache_key() -> None:
     plain, cast = (parse_filter("doc['p'] > 1", SCHEMA, casts=casts) for casts in ((), CASTS))
     assert plain.cache_key != cast.cache_key

@@ -1,4 +1,4 @@
-"""A segment is left out only if no row of it passes the filter; and those that can be left out are."""
+"""Min/max pruning never skips a segment with a matching row, and skips those that it can rule out."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def needed(entries: list[SegmentEntry], text: str) -> list[bool]:
 
 
 def may_pass(text: str, segments: list[list[Row]]) -> list[bool]:
-    """For each segment whether it would be opened."""
+    """Return, for each segment, whether it would be opened."""
     entries = [
         entry(number, min_max_stats.value_ranges(MemorySource(rows).batch, STORED))
         for number, rows in enumerate(segments)
@@ -45,8 +45,8 @@ def may_pass(text: str, segments: list[list[Row]]) -> list[bool]:
 @pytest.mark.slow
 @settings(max_examples=20, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.tuples(CASES, CASES, CASES), ROWS, st.integers(0, 20))
-def test_no_row_that_passes_is_in_a_segment_left_out(cases: tuple[Case, ...], rows: list[Row], nan_at: int) -> None:
-    """Some with NULL, some with NaN."""
+def test_pruned_segments_contain_no_matching_row(cases: tuple[Case, ...], rows: list[Row], nan_at: int) -> None:
+    """Includes rows with NULL and NaN."""
     for row in rows[nan_at : nan_at + 1]:
         row["f"] = row["d"] = math.nan
     segments = [rows[start : start + 2] for start in range(0, len(rows), 2)]
@@ -65,10 +65,10 @@ TESTS += ["'a' < s < 'abc'", "'a' <= s <= 'ab'"]
 
 @pytest.mark.parametrize("characters", [1, 2, 3])
 @pytest.mark.parametrize("texts_max", [1, 4096])
-def test_ranges_of_cut_strings_rule_out_nothing_that_passes(
+def test_truncated_string_ranges_prune_no_matching_row(
     characters: int, texts_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All pairs of few words as segments, under all tests of them."""
+    """Tries every pair of a few words as a segment, under every comparison."""
     for module in (min_max_stats, pruning):
         monkeypatch.setattr(module, "RANGE_CHARACTERS_MAX", characters)
     monkeypatch.setattr(pruning, "_TEXTS_MAX", texts_max)
@@ -86,7 +86,7 @@ def test_ranges_of_cut_strings_rule_out_nothing_that_passes(
 
 
 def rows(*values: int | None) -> list[Row]:
-    """A segment whose fields hold these."""
+    """Return the rows of a segment whose fields hold these values."""
     return [
         {"pk": 1, "i32": 1, "i64": value, "s": None if value is None else f"s{value:03}", "b": None, "f": value}
         for value in values
@@ -121,17 +121,17 @@ SEGMENTS = [rows(0, 9), rows(10, None, 19), rows(20, 20), rows(None)]
         ("i64 + 1 == 2", [1, 1, 1, 1]),
     ],
 )
-def test_segments_that_the_filter_rules_out_are_left_out(text: str, opened: list[int]) -> None:
+def test_segments_ruled_out_by_filter_are_pruned(text: str, opened: list[int]) -> None:
     assert may_pass(text, SEGMENTS) == [bool(one) for one in opened]
 
 
 def test_segments_without_ranges_are_opened() -> None:
-    """Those of stores that knew none."""
+    """Older stores have no min/max statistics."""
     known = entry(1, {102: ValueRange(5, 6, False)})
     assert needed([entry(0, {}), known], "i64 == 4") == [True, False]
 
 
-def test_what_filters_rule_out_is_remembered_for_each_of_some(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_result_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pruning, "FILTERS_KEPT_MAX", 3)
     entries = [entry(number, {102: ValueRange(number, number, False)}) for number in range(5)]
     table = pruning.SegmentRanges(entries)

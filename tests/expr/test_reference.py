@@ -11,7 +11,7 @@ from elanus.expr import evaluate, parse_filter
 from tests.expr.reference import CASES, LEAVES, ROWS, SCHEMA, Case, MemorySource, Row
 
 _SETTINGS = settings(max_examples=34, deadline=None, suppress_health_check=list(HealthCheck))
-"""Three filters each: rows take longer to draw."""
+"""Each example checks three filters, because generating the rows is the expensive part."""
 
 
 def _check(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:
@@ -27,7 +27,7 @@ def _check_one(case: Case, rows: list[Row], picks: list[int], source: MemorySour
     chosen = np.array([pick % len(rows) for pick in picks], np.int64)
     expected = [wanted[row] for row in chosen.tolist()]
     assert evaluate(parsed, source, chosen).tolist() == expected
-    # A second run meets the cached shreds; a fresh source is given the subset first.
+    # A second run uses the cached shreds; a fresh source sees the subset first.
     assert evaluate(parsed, source, chosen).tolist() == expected
     assert evaluate(parsed, MemorySource(rows), chosen).tolist() == expected
 
@@ -35,7 +35,7 @@ def _check_one(case: Case, rows: list[Row], picks: list[int], source: MemorySour
 @pytest.mark.slow
 @_SETTINGS
 @given(st.tuples(LEAVES, LEAVES, LEAVES), ROWS, st.lists(st.integers(0, 11), max_size=6))
-def test_leaves_agree_with_the_twin(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:
+def test_leaves_match_reference(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:
     """Every kind of leaf, on whole sources and on row subsets, cached and not."""
     _check(cases, rows, picks)
 
@@ -43,6 +43,6 @@ def test_leaves_agree_with_the_twin(cases: tuple[Case, ...], rows: list[Row], pi
 @pytest.mark.slow
 @_SETTINGS
 @given(st.tuples(CASES, CASES, CASES), ROWS, st.lists(st.integers(0, 11), max_size=6))
-def test_trees_agree_with_the_twin(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:
+def test_trees_match_reference(cases: tuple[Case, ...], rows: list[Row], picks: list[int]) -> None:
     """Nested and/or/not over all leaves: Kleene logic survives negation normal form and narrowing."""
     _check(cases, rows, picks)

@@ -1,4 +1,4 @@
-"""JSON documents looked through by the kernel against the same documents decoded."""
+"""The JSON scanning kernel, checked against full decoding."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module", autouse=True)
 def compiled() -> None:
-    """Until then a column is left to the decoder."""
+    """Compile the kernel; until then, columns are decoded instead."""
     column = Column(pa.array([b"1"], pa.large_binary()))
     while json_shredding.scanned_column(column, ()) is None:
         threading.Event().wait(0.05)
@@ -47,7 +47,7 @@ PATHS = st.lists(st.one_of(KEYS.filter(bool), st.integers(0, 2)), max_size=3).ma
 
 @st.composite
 def spelled(draw: st.DrawFn, value: Any) -> str:
-    """A value as JSON text in one of its spellings: blanks anywhere, escapes or not, keys repeated."""
+    """Draw a JSON text for a value, with arbitrary whitespace, escapes and repeated keys."""
     blank = draw(st.sampled_from(["", "", " ", "\n\t "]))
     if isinstance(value, list):
         inner = f"{blank},{blank}".join(draw(spelled(item)) for item in value)
@@ -74,8 +74,8 @@ def same(left: json_shredding.Shred, right: json_shredding.Shred) -> None:
 
 @settings(max_examples=134, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(DOCUMENTS, min_size=1, max_size=12), st.tuples(PATHS, PATHS, PATHS), st.integers(0, 3))
-def test_looking_finds_what_decoding_finds(documents: list[bytes | None], paths: Any, start: int) -> None:
-    """Any spelling, any path, also in a slice of a column; a scan may only give up."""
+def test_scanning_matches_decoding(documents: list[bytes | None], paths: Any, start: int) -> None:
+    """Holds for any formatting, path and column slice; the scan may only fall back to decoding."""
     valid = np.array([document is not None for document in documents], np.bool_)
     values = pa.array([document if document is not None else b'{"a":1}' for document in documents], pa.large_binary())
     column = Column(values, None if valid.all() else valid).slice(min(start, len(documents) - 1), len(documents))
@@ -87,7 +87,7 @@ def test_looking_finds_what_decoding_finds(documents: list[bytes | None], paths:
 
 
 def test_plain_documents_are_not_decoded() -> None:
-    """Numbers, texts and truth values behind other members and in lists are found by looking alone."""
+    """Numbers, strings and booleans after other members and inside lists are found by scanning alone."""
     document = {"o": {"a": [1, {"z": "}"}], "b": "x,]"}, "n": -12, "f": 2.5, "s": "é中", "t": True, "l": [[], 7]}
     texts = [json.dumps(document, ensure_ascii=False), json.dumps(document, separators=(",", ":"), ensure_ascii=False)]
     column = Column(pa.array([text.encode() for text in texts * 3], pa.large_binary()))

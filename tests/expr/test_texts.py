@@ -1,4 +1,4 @@
-"""Which texts are accepted, which are refused and with what words, precedence, and that nothing crashes."""
+"""Filter syntax: accepted and rejected expressions, error messages, precedence and fuzzing."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ ACCEPTED = [
 
 @pytest.mark.parametrize("text", ACCEPTED)
 def test_accepted(text: str) -> None:
-    """Texts that Milvus 2.6 takes, and that run."""
+    """Expressions that Milvus 2.6 accepts parse and run."""
     assert len(evaluate(parse_filter(text, SCHEMA), SOURCE, chance=SeededRandom(0))) == SOURCE.row_count
 
 
@@ -220,7 +220,7 @@ REJECTED = [
 
 @pytest.mark.parametrize(("text", "fragment"), REJECTED, ids=[text[:40] for text, _ in REJECTED])
 def test_rejected(text: str, fragment: str) -> None:
-    """Refused with Milvus's code and words, the text quoted."""
+    """Errors have Milvus's code and wording, and quote the expression."""
     with pytest.raises(FilterError) as caught:
         parse_filter(text, SCHEMA)
     assert fragment in caught.value.message
@@ -234,14 +234,13 @@ def test_rejected(text: str, fragment: str) -> None:
 
 
 def test_unknown_functions_fail_as_when_a_filter_is_run() -> None:
-    """Not parsed as anything, and not Milvus's code of a parse error either."""
     for text in ("Json_Contains(j, 1)", "ST_CONTAIN(j, 'POINT (1 1)')"):
         with pytest.raises(UnknownFunctionError) as caught:
             parse_filter(text, SCHEMA)
         assert caught.value.code == 1100
 
 
-def test_only_elements_that_may_be_null_are_asked_for() -> None:
+def test_null_test_on_element_requires_nullable_elements() -> None:
     plain = FieldSchema(101, "ai", DataType.ARRAY, element_type=DataType.INT64)
     schema = CollectionSchema("lists", (*PLAIN.fields, plain))
     with pytest.raises(FilterError, match=r"not supported on array element access, got: ai\[0\]"):
@@ -249,11 +248,10 @@ def test_only_elements_that_may_be_null_are_asked_for() -> None:
 
 
 def test_undeclared_names_need_a_dynamic_field() -> None:
-    """Without one they do not exist."""
     for text in ("x == 1", "$meta['x'] == 1"):
         with pytest.raises(FilterError, match="not exist"):
             parse_filter(text, PLAIN)
-    # With one the word is a key like any other, as in Milvus 2.6.
+    # With a dynamic field, `null` is an ordinary key, as in Milvus 2.6.
     with pytest.raises(FilterError, match="NULL literal is not supported"):
         parse_filter("pk == null", PLAIN)
     assert parse_filter("null is null", SCHEMA).root is not None
@@ -274,7 +272,7 @@ SAME = [
 
 @pytest.mark.parametrize(("text", "explicit"), SAME)
 def test_precedence(text: str, explicit: str | None) -> None:
-    """The bare text means the parenthesised one; None: it is refused."""
+    """The bare expression equals the parenthesised one; None means that it is rejected."""
     if explicit is None:
         with pytest.raises(FilterError):
             parse_filter(text, SCHEMA)
@@ -284,7 +282,7 @@ def test_precedence(text: str, explicit: str | None) -> None:
 
 @pytest.mark.slow
 def test_nesting_up_to_the_bound_parses() -> None:
-    """The bound leaves room for what programs write."""
+    """The bound is high enough for generated filters."""
     depth = NESTING_MAX - 2
     parse_filter("(" * depth + "i64 == 1" + ")" * depth, SCHEMA)
     parse_filter(" or ".join(f"(i64 == {n} and b == true)" for n in range(5000)), SCHEMA)
@@ -301,7 +299,7 @@ _WORDS = st.sampled_from(_WORD_TEXT.split())
 @settings(max_examples=300, deadline=None)
 @given(st.one_of(st.text(max_size=40), st.lists(_WORDS, max_size=14).map(" ".join)))
 def test_no_text_raises_anything_but_filter_error(text: str) -> None:
-    """Arbitrary text and arbitrary sequences of words either parse or are refused."""
+    """Arbitrary text and token sequences either parse or are rejected."""
     with suppress(FilterError):
         parse(text)
     with suppress(FilterError):

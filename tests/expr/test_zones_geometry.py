@@ -1,4 +1,4 @@
-"""Columns of times against `datetime`, columns of shapes against one shape at a time."""
+"""Timestamp columns checked against `datetime`, and geometry columns against shapely on single values."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def texts(values: list[str]) -> pa.Array:
 
 @pytest.mark.slow
 @given(st.lists(MOMENTS, max_size=20), st.sampled_from(NAMES))
-def test_offsets_are_those_of_datetime(moments: list[datetime], name: str) -> None:
+def test_offsets_match_datetime(moments: list[datetime], name: str) -> None:
     seconds = [(moment.replace(tzinfo=UTC) - EPOCH) // timedelta(seconds=1) for moment in moments]
     expected = [(EPOCH + timedelta(seconds=one)).astimezone(ZoneInfo(name)).utcoffset() for one in seconds]
     found = time_zones.offsets_at(np.array(seconds, np.int64), name).tolist()
@@ -39,7 +39,7 @@ def test_offsets_are_those_of_datetime(moments: list[datetime], name: str) -> No
 
 @pytest.mark.slow
 @given(st.lists(MOMENTS, max_size=20), st.sampled_from(NAMES), st.sampled_from(["", "Z", "+08:00", "-0330", "+05"]))
-def test_texts_are_read_as_literals_are(moments: list[datetime], name: str, offset: str) -> None:
+def test_timestamp_strings_parse_like_literals(moments: list[datetime], name: str, offset: str) -> None:
     sent = [moment.isoformat(sep=" ") + offset for moment in moments]
     parsed = time_zones.parse_texts(texts(sent), None, name)
     assert parsed.wrong == -1
@@ -63,7 +63,7 @@ def test_texts_are_read_as_literals_are(moments: list[datetime], name: str, offs
         ("Asia/Shanghai", "2025-03-09 02:30:00", "2025-03-09T02:30:00+08:00"),
     ],
 )
-def test_times_that_clocks_skip_or_show_twice(name: str, clock: str, moment: str) -> None:
+def test_skipped_and_repeated_local_times(name: str, clock: str, moment: str) -> None:
     parsed = time_zones.parse_texts(texts([clock]), None, name)
     assert parsed.values.tolist() == [iso_microseconds(clock, ZoneInfo(name))]
     assert time_zones.to_texts(parsed.values, name).to_pylist() == [moment]
@@ -73,7 +73,7 @@ def test_times_that_clocks_skip_or_show_twice(name: str, clock: str, moment: str
     "text",
     ["", "soon", "2025-04-31 00:00:00", "2025-02-29", "2025-13-01", "2025-01-01 24:00:00", "2025-01-01T00:00:00+24:00"],
 )
-def test_times_that_do_not_exist(text: str) -> None:
+def test_invalid_timestamps(text: str) -> None:
     assert time_zones.parse_texts(texts(["2025-01-01", text]), None, "UTC").wrong == 1
     assert time_zones.parse_texts(texts(["2025-01-01", text]), np.array([True, False]), "UTC").values[1] == 0
 
@@ -84,7 +84,7 @@ POINTS = st.tuples(COORDINATES, COORDINATES)
 
 @st.composite
 def shapes(draw: st.DrawFn) -> str | None:
-    """WKT of a point, a line or a box; or nothing."""
+    """Draw the WKT of a point, a line or a box, or None."""
     (x, y), width, height = draw(POINTS), draw(st.integers(1, 4)), draw(st.integers(1, 4))
     made = (
         shapely.Point(x, y),
@@ -103,7 +103,7 @@ def stored(rows: list[str | None]) -> pa.Array:
 
 @pytest.mark.slow
 @given(st.lists(shapes(), max_size=12), shapes().filter(bool), st.sampled_from(sorted(geometry.SPATIAL)))
-def test_relations_are_those_of_single_shapes(rows: list[str | None], other: str, relation: str) -> None:
+def test_spatial_relations_match_shapely(rows: list[str | None], other: str, relation: str) -> None:
     compare = getattr(shapely, relation.removeprefix("st_"))
     expected = [row is not None and bool(compare(shapely.from_wkt(row), shapely.from_wkt(other))) for row in rows]
     found = geometry.Meeting(relation, geometry.shape_of(other)).matches(geometry.Shapes.of(stored(rows)))
@@ -115,13 +115,13 @@ def test_relations_are_those_of_single_shapes(rows: list[str | None], other: str
 
 @given(st.lists(st.tuples(*[st.floats(allow_nan=False, allow_infinity=False)] * 2), min_size=1, max_size=12))
 @example([(-0.23082245086945363, 5e-324)])
-def test_shapes_come_back_to_the_last_digit(points: list[tuple[float, float]]) -> None:
+def test_coordinates_round_trip_exactly(points: list[tuple[float, float]]) -> None:
     told = geometry.to_texts(stored([f"POINT({x!r} {y!r})" for x, y in points])).to_pylist()
     assert [tuple(map(float, text[len("POINT (") : -1].split())) for text in told] == points
 
 
 @given(st.lists(POINTS, max_size=12), POINTS, st.integers(0, 800_000))
-def test_points_are_near_on_a_sphere(points: list[tuple[int, int]], centre: tuple[int, int], metres: int) -> None:
+def test_point_distance_is_spherical(points: list[tuple[int, int]], centre: tuple[int, int], metres: int) -> None:
     def distance_m(point: tuple[int, int]) -> float:
         (x, y), (a, b) = ((math.radians(one) for one in pair) for pair in (point, centre))
         chord = math.sin((y - b) / 2) ** 2 + math.cos(y) * math.cos(b) * math.sin((x - a) / 2) ** 2
@@ -135,7 +135,7 @@ def test_points_are_near_on_a_sphere(points: list[tuple[int, int]], centre: tupl
     )
 
 
-def test_wrong_shapes() -> None:
+def test_invalid_geometries() -> None:
     for text in ("", "POINT ()", "LINESTRING (0 0)", "POLYGON ((0 0, 1 1))", "circle"):
         with pytest.raises(FilterError, match="invalid WKT"):
             geometry.shape_of(text)

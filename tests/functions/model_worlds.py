@@ -1,4 +1,4 @@
-"""What tests of models stand on."""
+"""Shared helpers for the model provider tests."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VECTOR = FieldSchema(101, "vector", DataType.FLOAT_VECTOR, type_params={"dim": s
 
 
 class HurriedClock(SystemClock):
-    """Sleeps at once, and says that the time has passed."""
+    """A clock whose `sleep` returns immediately and advances the time."""
 
     def __init__(self) -> None:
         self.slept_s = 0.0
@@ -37,7 +37,7 @@ class HurriedClock(SystemClock):
 def with_models(
     work: Callable[[Models], Awaitable[T]], *origins: str, environment: dict[str, str] | None = None, **limits: Any
 ) -> tuple[T, float]:
-    """What comes of it, and the seconds that were slept."""
+    """Run `work` and return its result and the seconds slept."""
     failures: list[tuple[str, BaseException]] = []
 
     async def main() -> tuple[T, float]:

@@ -1,4 +1,4 @@
-"""What is said of function chains that can't be run."""
+"""Validation of function chains."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What comes to a schema is checked as if the schema were new, and nothing else is."""
+"""Fields added to a schema are validated like new ones; existing fields are not revalidated."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ WORDS = FieldSchema(0, "words", DataType.SPARSE_FLOAT_VECTOR)
 BM25 = FunctionSchema(0, "bm25", 1, input_field_names=("text",), output_field_names=("words",))
 
 
-def test_a_default_that_is_stored_hinders_nothing() -> None:
+def test_stored_default_does_not_block_schema_change() -> None:
     capacity = {"max_capacity": "9"}
     part = FieldSchema(0, "clips[n]", DataType.ARRAY, nullable=True, element_type=DataType.INT64, type_params=capacity)
     changed = changed_schema(STORED, AddStruct(StructSchema(0, "clips", nullable=True), (part,)), {})
@@ -29,7 +29,7 @@ def test_a_default_that_is_stored_hinders_nothing() -> None:
     assert changed.field("clips[n]") is not None
 
 
-def test_a_field_that_comes_with_its_function_is_a_field_like_any() -> None:
+def test_field_added_with_function_is_validated_like_any_other() -> None:
     changed = changed_schema(
         STORED, AddFunctionField(field=msgspec.structs.replace(WORDS, is_dynamic=True), function=BM25), {}
     )

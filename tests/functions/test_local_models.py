@@ -1,4 +1,4 @@
-"""Models of installed packages, each in a process of its own: what they are asked, and what becomes of their faults."""
+"""Local models from installed packages, each in its own process: requests and failure handling."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def embed(models: Models, name: str, texts: list[str], field: FieldSchema 
     return await models.embedder({"provider": "local", "model_name": name}, field).embed(pa.array(texts), **more)
 
 
-def test_texts_go_to_one_process_that_outlives_errors_and_is_replaced_when_it_ends() -> None:
+def test_model_process_survives_errors_and_is_restarted_after_exit() -> None:
     async def work(models: Models) -> None:
         async def process(text: str) -> int:
             vectors = await embed(models, "lengths", [text, "four"] * 40)
@@ -88,7 +88,7 @@ def test_texts_go_to_one_process_that_outlives_errors_and_is_replaced_when_it_en
     with_models(work)
 
 
-def test_a_model_may_embed_queries_otherwise_and_give_bytes() -> None:
+def test_model_can_embed_queries_differently_and_return_int8() -> None:
     field = FieldSchema(101, "vector", DataType.INT8_VECTOR, type_params={"dim": "16"})
 
     async def work(models: Models) -> tuple[np.ndarray, np.ndarray]:
@@ -121,7 +121,7 @@ def test_scores() -> None:
         ),
     ],
 )
-def test_what_cannot_be_used(name: str, kind: type[ElanusError], text: str) -> None:
+def test_unusable_models_are_rejected(name: str, kind: type[ElanusError], text: str) -> None:
     async def work(models: Models) -> None:
         await embed(models, name, ["a"])
 

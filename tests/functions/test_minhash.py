@@ -32,7 +32,7 @@ def signature_field(dimension: int = 32 * PLACES) -> FieldSchema:
 
 
 def signatures(texts: Sequence[str], places: int = PLACES, **params: str) -> np.ndarray:
-    """What the function makes of them."""
+    """Return the function's signatures for the texts."""
     schema = CollectionSchema("c", (TEXT, signature_field(32 * places)))
     function = FunctionSchema(1, "f", FunctionType.MINHASH, "", ("text",), ("signature",), params)
     MinHash().check(function, [TEXT], [signature_field(32 * places)])
@@ -49,7 +49,7 @@ def signatures(texts: Sequence[str], places: int = PLACES, **params: str) -> np.
 
 
 def reference(text: str, size: int, *, words: bool, sha1: bool, seed: int) -> list[int]:
-    """From the definition, number by number."""
+    """Compute a signature from the definition, one value at a time."""
     units = [word.lower().encode() for word in text.split()] if words else [bytes([one]) for one in text.encode()]
     shingles = [b"".join(units[at : at + size]) for at in range(max(1, len(units) - size + 1))] if units else []
     hashes = [
@@ -70,20 +70,20 @@ def reference(text: str, size: int, *, words: bool, sha1: bool, seed: int) -> li
     st.lists(st.lists(st.sampled_from(["Ein", "é", "Wort", "zwei", "x"]), max_size=7).map(" ".join), max_size=5),
     st.integers(1, 4), st.booleans(), st.booleans(), st.integers(0, 2**64 - 1),
 )  # fmt: skip
-def test_signatures_are_those_of_the_twin(texts: list[str], size: int, words: bool, sha1: bool, seed: int) -> None:
+def test_signatures_match_reference(texts: list[str], size: int, words: bool, sha1: bool, seed: int) -> None:
     params = {"hash_function": "sha1" if sha1 else "xxhash", "token_level": "word" if words else "char"}
     made = signatures(texts, shingle_size=str(size), seed=str(seed), **params)
     assert made.tolist() == [reference(text, size, words=words, sha1=sha1, seed=seed) for text in texts]
 
 
-def test_numbers_are_drawn_as_elsewhere() -> None:
-    """The C++ standard names this number of `mt19937_64`."""
+def test_random_generator_matches_mt19937_64() -> None:
+    """The C++ standard specifies this value."""
     assert twister(5489, 10_000)[-1] == 9981545732273789042
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(not is_compiled(), reason="this platform has no numba: nothing is compiled")
-def test_the_loop_finds_what_its_twin_finds() -> None:
+def test_kernel_matches_numpy_fallback() -> None:
     random = np.random.default_rng(5)
     counts = random.integers(0, 9, 60)
     hashes = random.integers(0, 2**32, int(counts.sum())).astype(np.uint64)
@@ -92,8 +92,8 @@ def test_the_loop_finds_what_its_twin_finds() -> None:
     assert smallest.compiled(*arguments).tolist() == smallest_numpy(*arguments).tolist()
 
 
-def test_signatures_agree_as_far_as_texts_overlap() -> None:
-    """The share of equal numbers, of 512, is within four standard deviations of the overlap of the sets of words."""
+def test_signature_agreement_estimates_jaccard_similarity() -> None:
+    """The fraction of 512 equal values is within four standard deviations of the word sets' similarity."""
     words = [f"w{number}" for number in range(60)]
     whole, *parts = signatures(
         [" ".join(words), *(" ".join(words[:n]) for n in (60, 45, 20, 0))], 512, shingle_size="1"
@@ -115,7 +115,7 @@ def test_signatures_agree_as_far_as_texts_overlap() -> None:
         ({"seed": "1.5"}, 256, "param seed:1.5 is not a number"),
     ],
 )
-def test_what_cannot_be_made_is_refused(params: dict[str, str], dimension: int, message: str) -> None:
+def test_invalid_parameters_are_rejected(params: dict[str, str], dimension: int, message: str) -> None:
     function = FunctionSchema(1, "f", FunctionType.MINHASH, "", ("text",), ("signature",), params)
     with pytest.raises(RequestError) as caught:
         MinHash().check(function, [TEXT], [signature_field(dimension)])

@@ -1,4 +1,4 @@
-"""Each provider is asked as its public interface wants it, and its answer is read: vectors and scores."""
+"""Request and response formats of each embedding and reranking provider."""
 
 from __future__ import annotations
 
@@ -98,13 +98,13 @@ CASES: dict[str, tuple[str, Answer, dict[str, str], tuple[str, str]]] = {
         ('"normalize": true', '"normalize": true'),
     ),
 }
-"""For each provider the path, the answer, more parameters, and by what a text that is stored is told from a query."""
+"""For each provider: the path, the response, extra parameters, and what distinguishes documents from queries."""
 
 
 def ask(
     provider: str, server: ModelServer, field: FieldSchema, params: dict[str, str], environment: dict[str, str]
 ) -> tuple[np.ndarray, list[Call], list[Call]]:
-    """The texts' vectors, the calls for them, and those for the same texts as queries."""
+    """Return the texts' embeddings, and the calls made for them as documents and as queries."""
     params = {"provider": provider, "model_name": "m/1", "dim": "16", "url": server.origin, **params}
 
     async def work(models: Models) -> tuple[np.ndarray, list[Call], list[Call]]:
@@ -117,7 +117,7 @@ def ask(
     return with_models(work, server.origin, environment=environment)[0]
 
 
-def test_every_provider_is_tried() -> None:
+def test_every_provider_is_covered() -> None:
     assert {*CASES, "vertexai"} == set(embedding.FORMS)
     assert {*RANKING} == set(rerank.FORMS)
 
@@ -137,7 +137,7 @@ def test_vectors(provider: str) -> None:
 
 
 @pytest.mark.parametrize("provider", ["cohere", "voyageai"])
-def test_bytes(provider: str) -> None:
+def test_int8_embeddings(provider: str) -> None:
     path, answer, params, _ = CASES[provider]
     with serving({path: answer}) as server:
         vectors = ask(provider, server, INT8, params, ENVIRONMENT)[0]
@@ -154,7 +154,7 @@ def test_prompts() -> None:
         assert stored[0].body["truncate"] is False, "TEI truncates long texts unless it is told not to"
 
 
-def test_a_signature_is_that_of_the_makers_library() -> None:
+def test_aws_signature_matches_botocore() -> None:
     from botocore.auth import SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
@@ -171,7 +171,7 @@ def test_a_signature_is_that_of_the_makers_library() -> None:
             assert call.headers["authorization"].endswith(f"Signature={signer.signature(text, request)}")
 
 
-def test_a_service_account_buys_a_token_once() -> None:
+def test_service_account_token_is_fetched_once() -> None:
     key = rsa.generate_private_key(65537, 2048)
     pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()

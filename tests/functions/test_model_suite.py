@@ -1,4 +1,4 @@
-"""The published suite for models: it accepts the example and those that come with the package, and rejects faults."""
+"""The public model conformance suite accepts the example and bundled models, and rejects faulty ones."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_faults_are_rejected() -> None:
 
 
 @pytest.mark.extended
-def test_those_of_the_package_are_accepted() -> None:
+def test_bundled_models_are_accepted() -> None:
     """Their weights come from the Hugging Face hub."""
     check_embedding("all-MiniLM-L6-v2", 384)
     check_reranker("ms-marco-MiniLM-L6-v2")

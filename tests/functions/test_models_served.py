@@ -1,4 +1,4 @@
-"""Texts in and texts out: pymilvus and REST against a server whose functions ask models on this machine."""
+"""Embedding and reranking functions through pymilvus and REST, with local fake providers."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def create(client: MilvusClient, name: str, function: Function, dimension: int =
 
 @pytest.fixture(scope="module")
 def texts(client: MilvusClient, models: ModelServer) -> str:
-    """A collection of them."""
+    """Create a collection of the sample texts."""
     create(client, "texts", embedding(models))
     client.insert("texts", [{"id": place, "text": text, "other": [place, 0]} for place, text in enumerate(TEXTS)])
     return "texts"
@@ -144,7 +144,7 @@ def test_rest(server: LocalServer, texts: str) -> None:
     assert post("entities/delete", filter="id == 100")["code"] == 0
 
 
-def test_a_provider_that_fails_refuses_the_write_whole(client: MilvusClient, models: ModelServer, texts: str) -> None:
+def test_failing_provider_rejects_whole_write(client: MilvusClient, models: ModelServer, texts: str) -> None:
     rows = [{"id": 200 + place, "text": f"word {place}", "other": [0, 0]} for place in range(300)]
     models.faults += [Fault(), *[Fault(503, "busy")] * 20]
     with pytest.raises(MilvusException, match=r"call service failed, openai at .*: 503 busy") as caught:
@@ -158,7 +158,7 @@ def test_a_provider_that_fails_refuses_the_write_whole(client: MilvusClient, mod
         client.search(texts, [""], anns_field="vector", limit=1)
 
 
-def test_a_model_is_tried_before_there_is_a_collection(client: MilvusClient, models: ModelServer) -> None:
+def test_model_is_probed_before_collection_is_created(client: MilvusClient, models: ModelServer) -> None:
     def refused(text: str, function: Function, dimension: int = DIMENSION) -> None:
         with pytest.raises(MilvusException, match=text):
             create(client, "never", function, dimension)
@@ -179,13 +179,13 @@ def reranker(models: ModelServer, queries: list[str], **params: Any) -> Function
 
 
 def judged(question: str, keys: list[int]) -> list[tuple[int, float]]:
-    """Keys and scores as a model orders them."""
+    """Return keys and scores in the model's order."""
     scores = {key: float(np.float32(likeness(question, TEXTS[key]))) for key in keys}
     return sorted(scores.items(), key=lambda one: (-one[1], one[0]))
 
 
 @pytest.mark.parametrize("provider", ["tei", "vllm"])
-def test_a_model_orders_the_hits(client: MilvusClient, models: ModelServer, texts: str, provider: str) -> None:
+def test_model_reranks_hits(client: MilvusClient, models: ModelServer, texts: str, provider: str) -> None:
     questions = ["tree house", "red table"]
     ranker = reranker(models, questions, provider=provider, max_client_batch_size=2)
     vectors = [[4.0, 0.0], [0.0, 0.0]]
@@ -199,7 +199,7 @@ def test_a_model_orders_the_hits(client: MilvusClient, models: ModelServer, text
         assert [(hit["id"], hit["distance"]) for hit in hits] == judged(question, keys)[1:3]
 
 
-def test_a_model_that_fails_is_told(client: MilvusClient, models: ModelServer, texts: str) -> None:
+def test_reranker_failure_is_reported(client: MilvusClient, models: ModelServer, texts: str) -> None:
     models.faults += [Fault(413, '{"error": "batch size 6 > 2", "error_type": "validation"}')]
     with pytest.raises(MilvusException, match=r"tei at .*: 413 batch size 6 > 2"):
         client.search(texts, [[0.0, 0.0]], anns_field="other", limit=6, ranker=reranker(models, ["a"]))
@@ -207,7 +207,7 @@ def test_a_model_that_fails_is_told(client: MilvusClient, models: ModelServer, t
 
 @pytest.mark.extended
 def test_the_examples_of_the_manual(server: LocalServer) -> None:
-    """With the models that come with the package, whose weights are on the Hugging Face hub."""
+    """Uses the bundled models, whose weights are on the Hugging Face hub."""
     page = (Path(__file__).resolve().parents[2] / "docs/guides/models.md").read_text()
     first, *others = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     ranked = next(text for text in others if text.startswith("ranker ="))
@@ -222,8 +222,8 @@ def test_the_examples_of_the_manual(server: LocalServer) -> None:
     assert scores[0] > scores[1] + 5
 
 
-def test_words_are_found_by_a_tokenizer_of_another_server(client: MilvusClient, tokenizer: TokenizerServer) -> None:
-    """In rows, searches, marks and trials; a row that it does not answer for is refused."""
+def test_remote_grpc_tokenizer(client: MilvusClient, tokenizer: TokenizerServer) -> None:
+    """Covers inserts, searches, highlighting and `run_analyzer`; a row that the tokenizer fails on is rejected."""
     analyzer = {"tokenizer": {"type": "grpc", "endpoint": tokenizer.origin}, "filter": ["lowercase"]}
     assert client.run_analyzer("Red 2 wines", analyzer).tokens == ["red", "wines"]
     schema = client.create_schema()

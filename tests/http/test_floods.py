@@ -1,4 +1,4 @@
-"""Known ways to exhaust an HTTP server: each meets its limit, and neighbours are served meanwhile."""
+"""Known resource exhaustion attacks each hit a limit, while other clients are still served."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_more_requests_than_allowed_at_once() -> None:
 
 
 def test_bodies_that_never_end_take_bounded_memory() -> None:
-    """Four clients hold back the ends of requests of 900 kB; three of them fit."""
+    """Four clients withhold the ends of 900 kB requests; three of them fit."""
     with serving(replace(TIGHT, silence_s_max=60)) as served:
         clients = [RawClient(served.port) for _ in range(4)]
         for count, client in enumerate(clients, 1):
@@ -99,7 +99,7 @@ def test_bodies_that_never_end_take_bounded_memory() -> None:
         served.until(lambda: served.usage.buffered_bytes == 0)
 
 
-def test_a_body_that_says_it_is_too_large_is_refused_at_once() -> None:
+def test_oversized_declared_body_is_rejected_immediately() -> None:
     with serving(TIGHT) as served, RawClient(served.port) as client:
         client.send(client.request(1), frame(frames.DATA, 0, 1, b"\0" + (1_000_001).to_bytes(4, "big") + b"x"))
         assert client.answer(1)[1]["grpc-status"] == "8"
@@ -109,7 +109,7 @@ def test_a_body_that_says_it_is_too_large_is_refused_at_once() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["a silent start", "half a frame", "half a body", "an answer unread", "half a header"])
-def test_whoever_keeps_the_server_waiting_is_cut_off(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_clients_are_disconnected(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("elanus.http.protocol_detection.GREETING_S_MAX", 0.3)
     with serving(TIGHT) as served:
         began_s = time.monotonic()
@@ -128,7 +128,7 @@ def test_whoever_keeps_the_server_waiting_is_cut_off(kind: str, monkeypatch: pyt
 
 
 @pytest.mark.slow
-def test_idle_connections_and_slow_answers_are_no_offence() -> None:
+def test_idle_connections_and_slow_responses_are_allowed() -> None:
     with serving(TIGHT) as served, RawClient(served.port) as client, RawClient(served.port) as idle:
         client.send(client.call(1, b"", HOLD))
         time.sleep(1.2)

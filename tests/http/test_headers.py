@@ -1,4 +1,4 @@
-"""Header blocks: read as `hpack` reads them, whatever was sent before; and whatever is damaged is refused by name."""
+"""HPACK decoding matches the `hpack` library in any table state, and rejects damaged blocks."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ BLOCKS = some.lists(some.lists(some.tuples(NAMES, VALUES), max_size=8), min_size
 
 
 @given(blocks=BLOCKS, sizes=some.lists(some.sampled_from([0, 64, 4096]), max_size=3), coded=some.booleans())
-def test_blocks_are_read_as_by_the_library(blocks: list[list[tuple[str, str]]], sizes: list[int], coded: bool) -> None:
+def test_decoding_matches_hpack(blocks: list[list[tuple[str, str]]], sizes: list[int], coded: bool) -> None:
     encoder, reference, reader = Encoder(), Decoder(), HeaderReader(1 << 20)
     for number, block in enumerate(blocks):
         if number < len(sizes):
             encoder.header_table_size = sizes[number]
-        for _ in range(2):  # the second time much of it is known
+        for _ in range(2):  # the second pass hits the dynamic table
             data = encoder.encode([(name.encode(), value.encode()) for name, value in block], huffman=coded)
             assert list(reader.read(data)) == [tuple(header) for header in reference.decode(data, raw=True)]
 
@@ -32,7 +32,7 @@ TIMES = some.integers(1_766_500_000_000, 1_766_599_999_999).map(str) | VALUES
 
 
 @given(before=HEADERS, after=HEADERS, times=some.lists(TIMES, min_size=2, max_size=6), coded=some.booleans())
-def test_blocks_that_differ_in_a_time_are_read_as_by_the_library(
+def test_blocks_differing_only_in_timestamp_match_hpack(
     before: list[tuple[str, str]], after: list[tuple[str, str]], times: list[str], coded: bool
 ) -> None:
     encoder, reference, reader = Encoder(), Decoder(), HeaderReader(1 << 16)
@@ -42,11 +42,11 @@ def test_blocks_that_differ_in_a_time_are_read_as_by_the_library(
 
 
 @given(headers=some.lists(some.tuples(some.binary(min_size=1, max_size=300), some.binary(max_size=300)), max_size=5))
-def test_what_is_written_is_read_by_anybody(headers: list[tuple[bytes, bytes]]) -> None:
+def test_encoded_headers_are_decoded_by_hpack(headers: list[tuple[bytes, bytes]]) -> None:
     assert [tuple(header) for header in Decoder().decode(written(tuple(headers)), raw=True)] == headers
 
 
-def test_damaged_blocks_are_refused_and_nothing_else_happens() -> None:
+def test_damaged_blocks_raise_only_header_error() -> None:
     source = random.Random(7)
     whole = Encoder().encode([(":method", "POST"), ("x-own", "some value"), ("te", "trailers")])
     refused = 0
@@ -61,11 +61,11 @@ def test_damaged_blocks_are_refused_and_nothing_else_happens() -> None:
     assert refused > 300
 
 
-def test_a_small_block_cannot_become_a_large_one() -> None:
+def test_header_expansion_is_bounded() -> None:
     reader = HeaderReader(16_384)
     large = Encoder().encode([("x", "y" * 3000)])
     reader.read(large)
     with pytest.raises(HeadersTooLargeError):
-        reader.read(b"\xbe" * 100)  # a hundred times the entry that was just kept
+        reader.read(b"\xbe" * 100)  # 100 references to the entry just added
     with pytest.raises(HeaderError, match="larger than was offered"):
         HeaderReader(4096).read(b"\x3f\xe1\xff\x7f")

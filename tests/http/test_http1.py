@@ -13,7 +13,7 @@ from tests.http.sites import serving
 
 
 def talk(port: int, *parts: bytes) -> bytes:
-    """All that the server answers until it hangs up."""
+    """Send bytes and return everything that the server sends until it closes the connection."""
     with socket.create_connection(("127.0.0.1", port), 10) as client:
         for part in parts:
             client.sendall(part)
@@ -39,7 +39,7 @@ def test_one_connection_many_requests() -> None:
     assert served.reports == []
 
 
-def test_requests_sent_ahead_are_answered_in_order() -> None:
+def test_pipelined_requests_are_answered_in_order() -> None:
     with serving() as served:
         requests = [b"GET /%d HTTP/1.1\r\nhost: h\r\n\r\n" % number for number in range(5)]
         last = b"GET /last HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n"
@@ -68,7 +68,7 @@ def test_refusals(request_bytes: bytes, status: int) -> None:
     assert b"secret" not in answer
 
 
-def test_a_client_may_ask_before_it_sends() -> None:
+def test_expect_100_continue() -> None:
     with serving() as served, socket.create_connection(("127.0.0.1", served.port), 10) as client:
         client.sendall(b"POST / HTTP/1.1\r\nhost: h\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\r\n")
         assert client.recv(1000).startswith(b"HTTP/1.1 100 ")
@@ -76,7 +76,7 @@ def test_a_client_may_ask_before_it_sends() -> None:
         assert client.recv(1000).startswith(b"HTTP/1.1 200 ")
 
 
-def test_nonsense_disturbs_nobody() -> None:
+def test_fuzzed_requests_do_not_affect_server() -> None:
     source = random.Random(5)
     whole = b"POST /x HTTP/1.1\r\nhost: h\r\ncontent-length: 5\r\n\r\nhelloGET / HTTP/1.1\r\nhost: h\r\n\r\n"
     with serving() as served:

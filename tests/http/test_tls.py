@@ -1,4 +1,4 @@
-"""TLS: both protocols, client certificates, new certificates, and what who speaks wrongly is told."""
+"""TLS: both HTTP versions, client certificates, certificate reload and protocol mismatches."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.http.sites import ECHO, serving
 from tests.support.certificates import Authority, Pair
 
 QUICK_S = 3.0
-"""Less than any time-out on the way."""
+"""Shorter than any timeout involved."""
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +55,7 @@ def trusting(authority: Authority, own: Pair | None = None) -> ssl.SSLContext:
 
 
 def got(port: int, context: ssl.SSLContext, path: str = "/", body: bytes | None = None) -> bytes:
-    """The answer to an HTTP/1.1 request."""
+    """Return the response to an HTTP/1.1 request."""
     client = http.client.HTTPSConnection("localhost", port, context=context, timeout=10)
     try:
         client.request("GET" if body is None else "POST", path, body)
@@ -106,9 +106,9 @@ def test_bytes_may_come_one_by_one(authority: Authority, server: Pair) -> None:
         assert answer.endswith(b"GET /slow localhost 0")
 
 
-def test_who_shows_a_certificate_is_known_by_it(authority: Authority, server: Pair, reader: Pair) -> None:
+def test_client_certificate_subject_is_reported(authority: Authority, server: Pair, reader: Pair) -> None:
     with serving(tls=mutual(server, authority)) as served:
-        # As gRPC's own server tells it (`x509_subject` of the authentication context).
+        # Formatted like `x509_subject` in the authentication context of gRPC's own server.
         assert got(served.port, trusting(authority, reader), "/who") == rb"CN=Zo\C3\AB,OU=b+OU=a,O=Acme\, Inc.,C=GR"
         with grpc.secure_channel(f"localhost:{served.port}", credentials(authority, reader)) as channel:
             assert channel.unary_unary(ECHO)(b"1", timeout=10) == b"1"
@@ -117,7 +117,7 @@ def test_who_shows_a_certificate_is_known_by_it(authority: Authority, server: Pa
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_who_shows_none_or_a_stranger_s_is_told_so(
+def test_missing_or_untrusted_client_certificate_fails_fast(
     authority: Authority, server: Pair, version: ssl.TLSVersion, tmp_path: Path
 ) -> None:
     stranger = Authority(tmp_path, "theirs").issue("stranger")
@@ -136,7 +136,7 @@ def test_who_shows_none_or_a_stranger_s_is_told_so(
         served.until(lambda: not served.server._host.connections)
 
 
-def test_plain_text_and_tls_that_meet_are_told_so(authority: Authority, server: Pair) -> None:
+def test_plaintext_tls_mismatch_fails_fast(authority: Authority, server: Pair) -> None:
     begun_s = time.monotonic()
     with serving(tls=one_way(server)) as served:
         client = http.client.HTTPConnection("localhost", served.port, timeout=10)

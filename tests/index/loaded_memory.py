@@ -1,8 +1,8 @@
-"""A process that writes a segment with an index, or loads one, searches it, and tells what it took:
+"""A subprocess that writes an indexed segment, or loads and searches one and reports its memory use.
 
-loaded_memory.py FOLDER write TYPE              prints the segment's entry
-loaded_memory.py FOLDER load TYPE < entry       prints what was estimated, the growth of PSS and that of RSS
-loaded_memory.py FOLDER hold TYPE < entry       prints `loaded`, at a line the same, and holds on for another
+loaded_memory.py FOLDER write TYPE           prints the segment's entry
+loaded_memory.py FOLDER load TYPE < entry    prints the estimate and the growth of PSS and RSS
+loaded_memory.py FOLDER hold TYPE < entry    prints `loaded`, reports after one input line, exits after another
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ QUERIES = 400
 
 
 class Kind(NamedTuple):
-    """How a type is built, and searched so that all that a search may touch is touched."""
+    """Build parameters of an index type, and search parameters that touch all the memory a search can."""
 
     data_type: DataType
     metric: Metric
@@ -107,24 +107,26 @@ def vectors_of(kind: Kind) -> Any:
 
 
 def queries_of(kind: Kind) -> np.ndarray:
-    """Some of the vectors."""
+    """Return some of the vectors as queries."""
     vectors = vectors_of(kind)
     if kind.data_type is DataType.SPARSE_FLOAT_VECTOR:
         queries = packed_queries(vectors[:QUERIES].to_pylist()).copy()
-        queries[:, 1] |= 1 << 31  # with a weight below zero a search passes over no posting, and needs no compiler
+        queries[:, 1] |= 1 << 31  # a negative weight disables posting skipping and needs no compiler
         return queries
     return np.ascontiguousarray(vectors[:QUERIES])
 
 
 def memory(folder: str) -> tuple[int, int]:
-    """Proportional and resident bytes of what this process has allocated, and of the files below the folder that it has
-    mapped. What it has of a library changes with who else has it."""
+    """Return the PSS and RSS of this process's allocations and of its mapped files below `folder`.
+
+    Libraries are excluded, because their share depends on other processes.
+    """
     totals = {"Pss:": 0, "Rss:": 0}
     counts = False
     with open("/proc/self/smaps") as file:
         for line in file:
             words = line.split(maxsplit=5)
-            if not words[0].endswith(":"):  # the first line of a mapping: where it is, and its file
+            if not words[0].endswith(":"):  # the header of a mapping: its address and file
                 name = words[5] if len(words) > 5 else ""
                 counts = not name.startswith("/") or name.startswith(folder)
             elif counts and words[0] in totals:
@@ -161,7 +163,7 @@ async def load_and_search(
         segment.column(field_id)
     for start in range(0, len(queries), 8):
         index.search(queries[start : start + 8], 10, None, kind.thorough)
-    # What an index finds is scored by the column; one that is complete needs none.
+    # Candidates are rescored from the column, unless the index is exact.
     exact = index if isinstance(index, CompleteIndex) else None
     params = {} if exact is None else kind.thorough
     search_planned(exact, segment.vectors(101), VectorSearch(queries[:4], 5, kind.metric, params))
@@ -178,7 +180,7 @@ async def main(folder: str, action: str, index_type: str) -> None:
     entry = msgspec.json.decode(sys.stdin.readline(), type=SegmentEntry)
     library()
     initialize_thread(1)
-    # Once for what the libraries keep for themselves, and again for what the segment takes.
+    # The first pass absorbs the libraries' own allocations; the second measures the segment.
     for _ in range(2):
         loaded = None
         gc.collect()

@@ -1,4 +1,4 @@
-"""No vector of a segment has a better score than its balls allow, and balls that stand apart tell segments apart."""
+"""Bounding spheres give a valid score bound for a segment, and separate distant segments."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from elanus.model.types import Metric
 
 METRICS = (Metric.L2, Metric.IP, Metric.COSINE)
 DTYPES = {"<f4": 1.0, "<f2": 1.0, "<i1": 20.0}
-"""What vectors are stored as, and a length that these hold well."""
+"""Each stored vector type, and a vector norm that it represents well."""
 
 
 def topics(seed: int, count: int, dimension: int, spread: float) -> np.ndarray[Any, np.dtype[np.float32]]:
-    """Vectors around a few points."""
+    """Return vectors clustered around a few points."""
     chance = np.random.default_rng(seed)
     centres = chance.normal(size=(5, dimension))
     return (centres[chance.integers(0, 5, count)] + spread * chance.normal(size=(count, dimension))).astype(np.float32)
@@ -40,10 +40,10 @@ def topics(seed: int, count: int, dimension: int, spread: float) -> np.ndarray[A
     st.sampled_from(list(DTYPES)),
     st.sampled_from([1e-30, 1e-16, 1e-3, 1.0, 1e6, 1e14, 1e18]),
 )
-def test_no_vector_is_better_than_its_ball(
+def test_no_vector_scores_better_than_its_bound(
     seed: int, count: int, dimension: int, spread: float, dtype: str, length: float
 ) -> None:
-    """As any search would report its score; some vectors are zero, and some queries vectors themselves."""
+    """Uses scores as a search reports them; includes zero vectors and queries equal to stored vectors."""
     length = length if dtype == "<f4" else DTYPES[dtype]
     values = (length * topics(seed, count, dimension, spread)).astype(dtype)
     values[::7] = 0
@@ -60,7 +60,7 @@ def test_no_vector_is_better_than_its_ball(
             assert (bound >= best if metric.larger_is_better else bound <= best).all(), metric
 
 
-def test_balls_tell_apart_what_stands_apart() -> None:
+def test_spheres_separate_distant_clusters() -> None:
     near, far = topics(1, 2000, 32, 0.05), 3 + topics(2, 2000, 32, 0.05)
     balls = Balls.of([region_of(Vectors(near)), region_of(Vectors(far))])
     for metric in METRICS:
@@ -69,14 +69,14 @@ def test_balls_tell_apart_what_stands_apart() -> None:
         assert (bound > found).all() if metric is Metric.L2 else metric is Metric.IP or (bound < found).all()
 
 
-def test_no_vectors_no_balls() -> None:
+def test_empty_and_identical_vectors() -> None:
     assert region_of(Vectors(np.empty((0, 4), np.float32))) == Region()
     same = region_of(Vectors(np.ones((50, 4), np.float32)))
     assert sum(same.counts) == 50 and len(same.counts) <= BALLS_MAX and max(same.radii) < 1e-2
 
 
 def test_neighbours_are_in_neighbouring_cells() -> None:
-    """Of eight topics, each has a run of cells for itself."""
+    """Each of eight topics gets its own contiguous run of cells."""
     chance = np.random.default_rng(3)
     centres, topic = 10 * chance.normal(size=(8, 16)), chance.integers(0, 8, 4000)
     vectors = (centres[topic] + chance.normal(size=(4000, 16))).astype(np.float32)
@@ -86,7 +86,7 @@ def test_neighbours_are_in_neighbouring_cells() -> None:
     assert all(before[1] < after[0] for before, after in pairwise(runs))
 
 
-def test_there_are_few_cells(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cell_count_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kmeans_order, "CELLS_MAX", 30)
     regions = [region_of(Vectors(topics(seed, 500, 8, 1.0))) for seed in range(4)]
     assert sum(len(centres_of(region)) for region in regions) == 4 * BALLS_MAX

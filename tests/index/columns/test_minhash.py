@@ -30,7 +30,7 @@ def signature_field(bits: int, *, is_made: bool = False) -> FieldSchema:
 def reference(
     rows: np.ndarray, query: np.ndarray, bands: int, radius: float | None, keep: np.ndarray
 ) -> list[tuple[int, float]]:
-    """Every hit, best first."""
+    """Return every hit, best first."""
     found = []
     for row, numbers in enumerate(rows.tolist()):
         equal = [one == other for one, other in zip(numbers, query.tolist(), strict=True)]
@@ -47,7 +47,7 @@ def reference(
     st.sampled_from([8, 16, 32, 64]), st.sampled_from([1, 2, 3, 6]), st.booleans(), st.integers(1, 12),
     st.sampled_from([None, -1.0, 0.0, 0.4]), st.integers(0, 2**32),
 )  # fmt: skip
-def test_signatures_are_found_as_by_the_twin(
+def test_signature_search_matches_reference(
     bits: int, bands: int, ranks_all: bool, k: int, radius: float | None, seed: int
 ) -> None:
     random, field = np.random.default_rng(seed), signature_field(bits)
@@ -68,8 +68,8 @@ def test_signatures_are_found_as_by_the_twin(
         assert found == wanted
 
 
-def test_definitions_of_signatures() -> None:
-    """The width is that of the function's numbers where a function makes them; AUTOINDEX and BIN_FLAT rank all rows."""
+def test_signature_index_definitions() -> None:
+    """A function's output uses that function's element width; AUTOINDEX and BIN_FLAT rank all rows."""
     made, sent = signature_field(32, is_made=True), signature_field(32)
     stored = registry.validate_definition({}, made)
     assert stored == {"index_type": "AUTOINDEX", "metric_type": "MHJACCARD"}

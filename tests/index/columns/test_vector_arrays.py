@@ -41,7 +41,7 @@ def encoded(row: list[list[float]]) -> bytes:
     st.lists(st.lists(vectors, min_size=1, max_size=3), min_size=1, max_size=3),
     st.sampled_from(sorted(MULTI_METRICS)),
 )
-def test_scores_are_those_of_the_twin(
+def test_scores_match_reference(
     rows: list[list[list[float]]], queries: list[list[list[float]]], metric: Metric
 ) -> None:
     column = pa.array([b"", *map(encoded, rows)], pa.large_binary())[1:]

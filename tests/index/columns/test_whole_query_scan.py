@@ -1,4 +1,4 @@
-"""Binary and sparse vectors: every score and every order against row-by-row twins."""
+"""Binary and sparse search: scores and order, checked against row-by-row references."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def answers(found: tuple[np.ndarray, np.ndarray], place: int) -> list[tuple[int,
     st.integers(1, 12),
     st.randoms(),
 )
-def test_binary_search_is_its_twin(
+def test_binary_search_matches_reference(
     data: tuple[list[bytes], list[bytes]], metric: Metric, k: int, chance: object
 ) -> None:
     rows, queries = data
@@ -89,7 +89,7 @@ def encoded(row: dict[int, float]) -> bytes:
 @pytest.mark.slow
 @SETTINGS
 @given(st.lists(entries, min_size=1, max_size=30), st.lists(entries, min_size=1, max_size=3), st.integers(1, 12))
-def test_sparse_search_is_its_twin(rows: list[dict[int, float]], queries: list[dict[int, float]], k: int) -> None:
+def test_sparse_search_matches_reference(rows: list[dict[int, float]], queries: list[dict[int, float]], k: int) -> None:
     column = pa.array([b"skipped", *map(encoded, rows)], pa.large_binary())[1:]
     asked = packed_queries(list(map(encoded, queries)))
     keep = np.arange(len(rows)) % 4 != 3
@@ -103,8 +103,8 @@ def test_sparse_search_is_its_twin(rows: list[dict[int, float]], queries: list[d
         assert answers(found, place) == best(scores, k, True)
 
 
-def test_a_sparse_column_without_an_index_is_searched_where_it_lies() -> None:
-    """What a segment is said to take in memory counts the column once; nothing as large stays behind a search."""
+def test_unindexed_sparse_search_retains_no_copy() -> None:
+    """The segment's memory estimate counts the column once, so a search must not retain a copy."""
     rows = [encoded(dict.fromkeys(range(row % 7, 2000, 7), 1.0)) for row in range(500)]
     column = pa.array(rows, pa.large_binary())
     vectors, asked = SparseVectors(column), packed_queries(rows[:1])
@@ -117,7 +117,7 @@ def test_a_sparse_column_without_an_index_is_searched_where_it_lies() -> None:
     assert held < column.nbytes / 10
 
 
-def test_ranges_hold_for_scored_vectors() -> None:
+def test_range_search_on_binary_vectors() -> None:
     table = np.arange(16, dtype=np.uint8).reshape(16, 1)
     request = VectorSearch(np.zeros((1, 1), np.uint8), 16, Metric.HAMMING, {"radius": 3.0, "range_filter": 2.0})
     scores, rows = search_planned(None, BinaryVectors(table), request)

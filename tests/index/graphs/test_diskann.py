@@ -1,4 +1,4 @@
-"""DISKANN: its graph and its walk against their twins, equal vectors, its own reads, and how little memory it takes."""
+"""DISKANN: graph build and search against NumPy references, duplicate vectors, disk reads and memory use."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def gaussian(rows: int, dimension: int, seed: int = 1, latent: int = 12) -> np.n
 
 
 def whole_numbers(rows: int, dimension: int, seed: int) -> np.ndarray:
-    """Distinct points whose squared distances are exact in float32, whatever the order of sums."""
+    """Return distinct points whose squared distances are exact in float32 in any summation order."""
     random = np.random.default_rng(seed)
     points = np.unique(random.integers(-8, 9, (rows, dimension)), axis=0).astype(np.float32)
     return np.ascontiguousarray(points[random.permutation(len(points))])
 
 
 def graph_by(points: np.ndarray, shape: Shape, kernels: tuple[Callable[..., Any], ...]) -> Adjacency:
-    """The graph of a batch-wise build by the given forms of the three kernels."""
+    """Build the graph in batches with the given implementations of the three kernels."""
     link_, link_back_, thin_ = kernels
     count = len(points)
     graph, marks = (
@@ -71,7 +71,7 @@ def graph_by(points: np.ndarray, shape: Shape, kernels: tuple[Callable[..., Any]
 
 
 @pytest.mark.slow
-def test_the_graph_is_that_of_the_twins() -> None:
+def test_graph_build_matches_numpy_fallback() -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     for seed in range(3):
         points, shape = whole_numbers(200, 6, seed), Shape(0, 20, 8, 1.2)
@@ -87,7 +87,9 @@ def test_the_graph_is_that_of_the_twins() -> None:
 @pytest.mark.slow
 @SETTINGS
 @given(st.integers(0, 10**6), st.integers(1, 12), st.integers(1, 5), st.booleans(), st.sampled_from([0, 1, 25, 50]))
-def test_a_walk_is_that_of_the_twin(seed: int, capacity: int, beam: int, is_distance: bool, kept_count: int) -> None:
+def test_graph_search_matches_numpy_fallback(
+    seed: int, capacity: int, beam: int, is_distance: bool, kept_count: int
+) -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     random = np.random.default_rng(seed)
     points = whole_numbers(50, 4, seed % 5)
@@ -122,7 +124,7 @@ def test_a_walk_is_that_of_the_twin(seed: int, capacity: int, beam: int, is_dist
 @given(
     st.lists(st.tuples(st.sampled_from([0.0, -0.0, 1.0, 2.5]), st.sampled_from([0.0, 1.0])), min_size=1, max_size=40)
 )
-def test_distinct_vectors_stand_for_all_rows(rows: list[tuple[float, float]]) -> None:
+def test_deduplicated_vectors_cover_all_rows(rows: list[tuple[float, float]]) -> None:
     vectors = np.array(rows, np.float32)
     found = distinct(vectors)
     assert sorted(found.rows.tolist()) == list(range(len(rows)))
@@ -161,7 +163,7 @@ def test_equal_vectors_are_all_found() -> None:
 
 @pytest.fixture(scope="module")
 def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, np.ndarray]:
-    """A folder with an index, queries and their true neighbours, and the vectors."""
+    """Return a directory with an index, queries and their true neighbours, plus the vectors."""
     folder = tmp_path_factory.mktemp("stored")
     everything = gaussian(4050, 1000)
     vectors, queries = everything[:4000], everything[4000:]
@@ -174,7 +176,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, np.ndarray]:
 
 
 @pytest.mark.slow
-def test_reads_are_its_own_and_counted(stored: tuple[Path, np.ndarray]) -> None:
+def test_disk_reads_are_explicit_and_counted(stored: tuple[Path, np.ndarray]) -> None:
     folder, vectors = stored
     path, files = str(folder / "index"), PosixFiles()
     file = files.open(path)
@@ -186,7 +188,7 @@ def test_reads_are_its_own_and_counted(stored: tuple[Path, np.ndarray]) -> None:
         found = from_disk.search(vectors[:20], 10, None, params)
         counts.append((file.piece_count - before) / 20)
     assert found.rows.tobytes() == from_memory.search(vectors[:20], 10, None, params).rows.tobytes()
-    # The first search also reads the nodes that are kept; a walk reads about as many nodes as its list is long.
+    # The first search also reads the cached nodes; a search reads about as many nodes as its list holds.
     assert counts[0] > counts[1]
     assert 10 < counts[1] < 3 * 40
 
@@ -212,13 +214,13 @@ grown = resident() - before
 recall = np.mean([len(set(a) & set(b)) / 10 for a, b in zip(found, truth.tolist())])
 print(json.dumps({"grown": grown, "recall": recall, "reads": file.piece_count, "numba": "numba" in sys.modules}))
 """
-"""What the first search of a process takes, whatever the index, is not counted."""
+"""Memory that any first search in a process needs is not counted."""
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="memory is read from /proc")
-def test_a_search_grows_by_a_quarter_of_the_data_at_most(stored: tuple[Path, np.ndarray]) -> None:
-    """What `python -m bench.disk` shows on 600 MB."""
+def test_search_memory_is_at_most_a_quarter_of_the_data(stored: tuple[Path, np.ndarray]) -> None:
+    """`python -m bench.disk` measures the same on 600 MB."""
     folder, vectors = stored
     words = [sys.executable, "-c", MEASURE, str(folder)]
     told = subprocess.run(words, capture_output=True, text=True, timeout=300, check=True)
@@ -229,7 +231,7 @@ def test_a_search_grows_by_a_quarter_of_the_data_at_most(stored: tuple[Path, np.
     assert not measured["numba"], "loaded where it costs more than it spares"
 
 
-def test_parameters_out_of_range_count_as_not_given() -> None:
+def test_out_of_range_parameters_fall_back_to_defaults() -> None:
     field = FieldSchema(100, "v", DataType.FLOAT_VECTOR, type_params={"dim": "8"})
     definition = {"index_type": "DISKANN", "metric_type": "IP", "max_degree": "0", "pq_code_budget_gb_ratio": "x"}
     resolved = registry.resolve(registry.validate_definition(definition, field), field)

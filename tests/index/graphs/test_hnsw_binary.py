@@ -1,4 +1,4 @@
-"""HNSW over bits where it is hard: vectors of very different numbers of bits, and many equal ones."""
+"""Binary HNSW in hard cases: very different bit counts, and many duplicates."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ K = 10
 
 
 def fingerprints(count: int, random: np.random.Generator) -> Bytes:
-    """Of few bits and of many, in families that share most of theirs."""
+    """Return sparse and dense fingerprints, in families that share most of their bits."""
     families = np.random.default_rng(1)
     bits = families.random((60, DIMENSION)) < families.uniform(0.04, 0.4, (60, 1))
     is_kept = random.random((count, DIMENSION)) < 0.85
@@ -37,7 +37,7 @@ def built(vectors: Bytes, metric: Metric) -> VectorIndex:
 
 
 @pytest.mark.parametrize("metric", [Metric.HAMMING, Metric.JACCARD])
-def test_families_of_different_weight(metric: Metric) -> None:
+def test_families_with_different_bit_counts(metric: Metric) -> None:
     random = np.random.default_rng(5)
     vectors, queries = fingerprints(ROWS, random), fingerprints(50, random)
     index, scores = built(vectors, metric), reference_bit_scores(vectors, queries, metric)
@@ -54,7 +54,7 @@ def test_families_of_different_weight(metric: Metric) -> None:
 
 
 def test_every_row_equal() -> None:
-    """The graph has nothing to go by, and no row may come twice; however many rows are to be kept in mind."""
+    """Distances give the graph no guidance, yet no row may be returned twice, for any `ef`."""
     vectors = np.repeat(fingerprints(1, np.random.default_rng(6)), 3000, axis=0)
     index = built(vectors, Metric.HAMMING)
     for params in ({}, {"ef": 2**31 - 1}):

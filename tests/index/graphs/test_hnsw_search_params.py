@@ -1,4 +1,4 @@
-"""A wide walk through a graph finds what a narrow one would."""
+"""HNSW search with an unbounded queue, used for large `ef`, matches search with a bounded one."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def graph_over(kind: str, values: np.ndarray) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["METRIC_L2", "METRIC_INNER_PRODUCT", "codes", "bits"])
-def test_it_finds_what_a_narrow_one_does(kind: str) -> None:
+def test_unbounded_queue_matches_bounded_queue(kind: str) -> None:
     random = np.random.default_rng(7)
     values = random.normal(size=(ROWS, DIMENSION)).astype(np.float32)
     values = random.integers(0, 256, (ROWS, DIMENSION), np.uint8) if kind == "bits" else values
@@ -45,7 +45,7 @@ def test_it_finds_what_a_narrow_one_does(kind: str) -> None:
             assert chosen is None or np.isin(rows, np.flatnonzero(mask.keep)).all()
 
 
-def test_a_graph_with_fewer_rows_than_are_wanted() -> None:
+def test_graph_with_fewer_rows_than_k() -> None:
     values = np.random.default_rng(8).normal(size=(30, DIMENSION)).astype(np.float32)
     graph, wanted = graph_over("METRIC_L2", values), WIDE_EF
     for chosen in (None, selector(RowMask.of(np.arange(30) % 3 == 0))):
@@ -55,6 +55,6 @@ def test_a_graph_with_fewer_rows_than_are_wanted() -> None:
         assert found[0].tolist() == reference[0].tolist()
 
 
-def test_only_wide_walks_have_a_heap() -> None:
+def test_only_large_ef_uses_unbounded_queue() -> None:
     assert walk(WIDE_EF - 1).bounded_queue
     assert not walk(WIDE_EF).bounded_queue

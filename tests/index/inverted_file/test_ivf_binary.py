@@ -32,7 +32,7 @@ def lists_of(rows: int, width: int, seed: int) -> BitLists:
     is_jaccard=st.booleans(),
     share=st.sampled_from([None, 0.0, 0.3, 1.0]),
 )
-def test_the_kernel_is_its_twin(
+def test_kernel_matches_numpy_fallback(
     rows: int, width: int, seed: int, k: int, list_count: int, is_jaccard: bool, share: float | None
 ) -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
@@ -47,7 +47,7 @@ def test_the_kernel_is_its_twin(
         assert mine[0][place, :count].tobytes() == reference[0][place, :count].tobytes()
 
 
-def test_a_kernel_asked_for_soon_answers_at_once_and_is_ready_later() -> None:
+def test_kernel_falls_back_while_compiling_in_background() -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     added: Kernel[[int], int] = kernel(lambda number: number + 1)(lambda number: number + 1)
     assert added.soon(1) == 2

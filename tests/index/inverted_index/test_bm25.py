@@ -1,5 +1,4 @@
-"""Scores and statistics of texts over postings: what a look through the column says, whatever the mean length has come
-to since the index was built, and whatever rows are hidden."""
+"""BM25 scores and statistics from postings match a column scan, for any current mean length and row mask."""
 
 from __future__ import annotations
 
@@ -36,7 +35,7 @@ def entries(terms: np.ndarray, weights: np.ndarray) -> bytes:
 
 @cache
 def texts(seed: int) -> tuple[SparseVectors, VectorIndex]:
-    """Texts of up to 60 words of 300, the first ones far more often, and their index."""
+    """Return texts of up to 60 words from a skewed vocabulary of 300, and their index."""
     random = np.random.default_rng(seed)
     share = 1 / np.arange(1, TERMS + 1)
     words = [random.choice(TERMS, count, p=share / share.sum()) for count in random.integers(0, 60, ROWS)]
@@ -48,7 +47,7 @@ def texts(seed: int) -> tuple[SparseVectors, VectorIndex]:
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 1 << 20), st.floats(0.2, 5), st.sampled_from([0.0, 1.2, 3.0]), st.sampled_from([0.0, 0.75, 1.0]))
-def test_postings_score_as_the_column_does(seed: int, growth: float, k1: float, b: float) -> None:
+def test_postings_scores_match_column_scan(seed: int, growth: float, k1: float, b: float) -> None:
     column, index = texts(seed % 3)
     random = np.random.default_rng(seed)
     terms = np.sort(random.choice(TERMS, random.integers(1, 12), replace=False))
@@ -80,7 +79,7 @@ def test_postings_score_as_the_column_does(seed: int, growth: float, k1: float, 
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 1 << 20), st.integers(0, ROWS), st.sampled_from([Metric.IP, Metric.BM25]))
 @example(16276, 89, Metric.BM25)
-def test_postings_of_the_first_rows_answer_for_all(seed: int, known: int, metric: Metric) -> None:
+def test_index_of_first_rows_plus_scan_covers_all_rows(seed: int, known: int, metric: Metric) -> None:
     """An interim index, whose head has `known` rows, is what a look through the column is. By the kernel's reference:
     compiled code may round a score that is halfway between two float32 the other way."""
     column, _ = texts(seed % 3)
@@ -106,7 +105,7 @@ def test_postings_of_the_first_rows_answer_for_all(seed: int, known: int, metric
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(st.integers(0, 1 << 20), min_size=1, max_size=5))
-def test_statistics_follow_what_is_hidden(seeds: list[int]) -> None:
+def test_statistics_respect_row_mask(seeds: list[int]) -> None:
     column, index = texts(7)
     for seed in seeds:
         random = np.random.default_rng(seed)
@@ -119,14 +118,14 @@ def test_statistics_follow_what_is_hidden(seeds: list[int]) -> None:
     assert by_scan.row_count == kept
 
 
-def test_rare_terms_are_worth_more() -> None:
+def test_rare_terms_have_higher_weight() -> None:
     worth = term_weights(np.ones(4, np.float32), np.array([0, 1, 50, 100]), 100)
     assert (np.diff(worth) < 0).all()
     assert worth[-1] > 0
     assert term_weights(np.array([2], np.float32), np.array([1]), 100) == 2 * worth[1]
 
 
-def test_what_an_index_of_texts_may_be() -> None:
+def test_bm25_index_definitions() -> None:
     plain = FieldSchema(101, "vec", DataType.SPARSE_FLOAT_VECTOR)
     with pytest.raises(IndexParameterError, match="only BM25 Function output field support BM25 metric type"):
         registry.validate_definition(DEFINITION, plain)

@@ -1,5 +1,4 @@
-"""SPARSE_INVERTED_INDEX and SPARSE_WAND: the same rows and the same bits of scores as a plain product, whatever the
-algorithm, the mask and the range; each kernel against its reference."""
+"""SPARSE_INVERTED_INDEX and SPARSE_WAND match a plain inner product bit for bit, for any algorithm, mask and range."""
 
 from __future__ import annotations
 
@@ -48,12 +47,12 @@ def opened(column: pa.Array, algorithm: str = ALGORITHMS[0]) -> VectorIndex:
 
 @cache
 def zipf_column(rows: int, seed: int, sizes: tuple[int, int] = (0, 40)) -> tuple[pa.Array, np.ndarray]:
-    """Rows of up to 40 of 500 dimensions, low ones far more often, and the same as a dense array."""
+    """Return rows with up to 40 of 500 dimensions, skewed towards low ones, and their dense form."""
     random = np.random.default_rng(seed)
     share = 1 / np.arange(1, 501)
     dense = np.zeros((rows, 500), np.float32)
     for row, count in zip(dense, random.integers(*sizes, rows).tolist(), strict=True):
-        # The soonest of arrivals at these rates: as many draws without putting back.
+        # Taking the earliest exponential arrivals at these rates samples without replacement.
         places = np.argpartition(random.standard_exponential(500) / share, count)[:count]
         row[places] = random.standard_gamma(2.0, count) / (1 + 20 * share[places])
     return pa.array([entries_of(row) for row in dense], pa.large_binary()), dense
@@ -84,7 +83,7 @@ signed_rows = st.dictionaries(st.integers(0, 6), st.floats(-4, 4, width=16), max
 )
 @example([{1: 0.0}, {2: 0.0}, {1: 0.0}], [{1: 0.0, 2: 0.0}], 2, "DAAT_MAXSCORE", None)
 @example([{1: 1.0}, {2: 1.0}, {1: 1.0}], [{1: 1.0, 2: 1.0}], 2, "DAAT_MAXSCORE", None)
-def test_every_algorithm_is_a_plain_product(
+def test_every_algorithm_matches_plain_inner_product(
     rows: list[Row], queries: list[Row], k: int, algorithm: str, radius: float | None
 ) -> None:
     column = pa.array([b"skipped!", *map(encoded, rows)], pa.large_binary())[1:]
@@ -112,7 +111,7 @@ def test_every_algorithm_is_a_plain_product(
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_windows_masks_and_many_terms(algorithm: str) -> None:
-    """More rows than a window holds: bounds, skipped windows and the race within each."""
+    """Uses more rows than one window holds, to exercise bounds, skipped windows and pruning within each."""
     column, dense = zipf_column(WINDOW + 777, 3, (1, 12))
     index = opened(column, algorithm)
     random = np.random.default_rng(4)
@@ -134,7 +133,7 @@ def test_windows_masks_and_many_terms(algorithm: str) -> None:
 
 @SETTINGS
 @given(st.integers(0, 10**6), st.integers(1, 40), st.integers(1, 30), st.sampled_from(ALGORITHMS))
-def test_the_kernel_is_its_twin(seed: int, terms: int, k: int, algorithm: str) -> None:
+def test_kernel_matches_numpy_fallback(seed: int, terms: int, k: int, algorithm: str) -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     column, _ = zipf_column(60, seed % 7)
     index = opened(column, algorithm)
@@ -159,7 +158,7 @@ def test_the_kernel_is_its_twin(seed: int, terms: int, k: int, algorithm: str) -
     assert len(best_rows.dispatcher().signatures) <= 1, "it was compiled twice, the second time while a search waited"
 
 
-def test_dropping_changes_time_and_little_else() -> None:
+def test_drop_ratio_barely_changes_results() -> None:
     column, dense = zipf_column(2000, 5)
     index = opened(column)
     packed, asked = zipf_queries(20, 20, 6)
@@ -194,7 +193,7 @@ def test_empty_columns_and_empty_rows(rows: int) -> None:
     assert (found.rows == -1).all()
 
 
-def test_wand_is_the_same_by_an_older_name() -> None:
+def test_sparse_wand_is_an_alias() -> None:
     resolved = registry.resolve({"metric_type": "IP", "index_type": "SPARSE_WAND", "drop_ratio_build": "0.2"}, FIELD)
     assert (resolved.index_type, resolved.needs_file) == ("SPARSE_WAND", True)
     assert resolved.params == {"inverted_index_algo": "DAAT_WAND"}

@@ -412,8 +412,9 @@ class StreamingNode:
         owned = self._channels.get(pchannel)
         if owned is None or owned.following is not None:
             raise ChannelNotAvailableError(pchannel)
-        for vchannel in owned.channel.shards:
-            self._flusher.keep_moment(vchannel, timestamp)
+        for vchannel, shard in owned.channel.shards.items():
+            if not shard.dropped:
+                self._flusher.keep_moment(vchannel, timestamp)
         return await owned.channel.pass_timestamp(timestamp)
 
     async def shortage(self) -> str:

@@ -250,6 +250,7 @@ class Collector:
         if head is None or self._seen_version.get(vchannel) == head.pointer.record.version:
             return True
         pointer = head.pointer.record
+        await self._note_skipped_manifests(head.manifest)
         live = await self._live(head.manifest, pointer)
         live = live.union(*(kept.get(vchannel, ()) for kept in self._kept.values()))
         known = self._known.setdefault(vchannel, set())
@@ -262,6 +263,16 @@ class Collector:
         self._known[vchannel] = live
         self._seen_version[vchannel] = pointer.version
         return True
+
+    async def _note_skipped_manifests(self, manifest: Manifest) -> None:
+        """Find the manifest files that were committed and superseded since the last run, which never saw them."""
+        vchannel = manifest.vchannel
+        seen = paths.parse_manifest(self._newest[vchannel][0]) if vchannel in self._newest else None
+        if manifest.version <= (0 if seen is None else seen.version) + 2:
+            return
+        for key in await self._objects.list(f"{paths.shard_prefix(manifest.collection_id, vchannel)}manifests/"):
+            if (name := paths.parse_manifest(key)) is not None and name.version < manifest.version:
+                self._known.setdefault(vchannel, set()).add(key)
 
     async def _live(self, manifest: Manifest, pointer: ShardPointer) -> set[str]:
         """Return the keys of the committed manifest, its predecessor, and the files that they reference."""

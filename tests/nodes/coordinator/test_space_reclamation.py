@@ -10,10 +10,12 @@ from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import DataType
 from elanus.nodes.coordinator.jobs import garbage_collector
+from elanus.nodes.coordinator.jobs.delete_files import MERGED_FILES_MIN
 from elanus.nodes.coordinator.jobs.garbage_collector import SUPERSEDED_S
-from elanus.testing.client import ID, Client, Row
+from elanus.testing.client import ID, Client, Row, rows
 from elanus.testing.fakes.disk import ForgettingDisk
 from elanus.testing.harness.standalone import Options, VirtualBackend, World, play
+from elanus.testing.invariants import check_all
 
 RETENTION_S = 60
 OPTIONS = Options(retention_ms=1000 * RETENTION_S, growing_idle_s=5.0)
@@ -138,3 +140,29 @@ def test_dropped_collections_leave_no_directories_and_few_tombstones(monkeypatch
         assert len(await world.meta.range(garbage_collector.DROPPED)) <= 4
 
     play(scenario, OPTIONS)
+
+
+@pytest.mark.slow
+def test_a_trickle_of_deletes_rewrites_no_segment_and_leaves_few_files() -> None:
+    delete_count = MERGED_FILES_MIN + 3
+
+    async def scenario(world: World) -> None:
+        client = Client(world)
+        await client.create()
+        await client.create_partition("small")
+        await client.insert(rows(range(200)))
+        await client.insert(rows(range(200, 203)), partition="small")
+        await client.flush()
+        (shard,) = world.process.leader.placement.shards.values()
+        segments = shard.manifest.segments
+        for key in range(delete_count):
+            await client.delete_ids([key])
+            await client.flush()
+        await world.sleep(2 * SUPERSEDED_S)
+        assert shard.manifest.segments == segments
+        assert len(shard.manifest.deletes) <= 4
+        assert sum("/deletes/" in key for key in await world.process.objects.list("collection/")) <= 4
+        await world.crash()
+        assert await client.ids() == list(range(delete_count, 203))
+
+    play(scenario, Options(retention_ms=0), check=check_all)

@@ -33,7 +33,8 @@ INDEX_ROWS_MIN: Final = 1024
 """Smaller segments are searched by brute force, and their index is reported as finished."""
 INDEXED_TEXT_BYTES_MIN: Final = 8 * MIB
 """A segment with this much text gets a full-text index even if it has few rows."""
-DELETE_FILES_MAX: Final = 16
+DELETE_FILES_MAX: Final = 64
+"""A segment with more unapplied delete files is rewritten. `delete_files.py` usually merges them before that."""
 SIZE_RATIO_MAX: Final = 4
 EXPIRED_MS_MAX: Final = 24 * 3600 * 1000
 """How long an expired row may wait for more rows of its segment to expire."""
@@ -46,7 +47,8 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     that triggers a merge. `deleted_ratio_min`: the share of deleted rows that triggers a rewrite. `expire_before`:
     rows with a lower timestamp have expired (collection TTL). `expiry`: per-row TTL. `output_ids`: function output
     fields, which a rewrite backfills for all rows. `purge_before`: deletes up to this timestamp are
-    older than the retention period. `defined`: the collection's current fields.
+    older than the retention period. `defined`: the collection's current fields. `shard_from`: see
+    `shard_reclaimable_from`.
     """
 
     segment_bytes_max: int
@@ -57,6 +59,7 @@ class CompactionPolicy(msgspec.Struct, frozen=True):
     expiry: Expiry | None = None
     purge_before: int = TIMESTAMP_MAX
     defined: Defined | None = None
+    shard_from: float = 0
 
 
 def plan_compactions(manifest: Manifest, policy: CompactionPolicy) -> list[tuple[SegmentEntry, ...]]:
@@ -200,19 +203,37 @@ def _wants_rewrite(entry: SegmentEntry, manifest: Manifest, policy: CompactionPo
         return True
     if len(unfolded(entry, manifest)) > DELETE_FILES_MAX:
         return True
-    return reclaimable_from(entry, manifest, policy.deleted_ratio_min) <= policy.purge_before
+    return reclaimable_from(entry, manifest, policy) <= policy.purge_before
 
 
-def reclaimable_from(entry: SegmentEntry, manifest: Manifest, deleted_ratio_min: float) -> float:
-    """Return the timestamp by which more than that share of the segment's rows may be deleted; infinite if never.
+def reclaimable_from(entry: SegmentEntry, manifest: Manifest, policy: CompactionPolicy) -> float:
+    """Return the timestamp by which enough of the segment's rows may be deleted to rewrite it; infinite if never.
 
-    A manifest does not say which segments a delete file hits, so each delete is assumed to hit a row of this one.
+    Its own marks are exact. A manifest does not say which segments a delete file hits, so each delete is assumed to hit
+    a row of this one, but only once the shard as a whole has enough deletes. Otherwise a few deletes would have every
+    small segment rewritten.
     """
-    deletes = [(file.timestamp_max, file.row_count) for file in unfolded(entry, manifest)]
-    count = 0
-    for timestamp, row_count in sorted([(entry.deleted_until, entry.deleted_count), *deletes]):
-        count += row_count
-        if count > deleted_ratio_min * entry.row_count or count >= entry.row_count:
+    marks = [(entry.deleted_until, entry.deleted_count)]
+    files = [(file.timestamp_max, file.row_count) for file in unfolded(entry, manifest)]
+    suspected = _share_reached_at(marks + files, entry.row_count, policy.deleted_ratio_min)
+    return min(_share_reached_at(marks, entry.row_count, policy.deleted_ratio_min), max(suspected, policy.shard_from))
+
+
+def shard_reclaimable_from(manifest: Manifest, deleted_ratio_min: float) -> float:
+    """Return the timestamp by which the shard's delete files and marks exceed that share of its rows, or infinity."""
+    if not manifest.deletes:
+        return math.inf
+    marks = [(entry.deleted_until, entry.deleted_count) for entry in manifest.segments if entry.deleted_count]
+    files = [(file.timestamp_max, file.row_count) for file in manifest.deletes]
+    return _share_reached_at(marks + files, sum(entry.row_count for entry in manifest.segments), deleted_ratio_min)
+
+
+def _share_reached_at(deletes: Iterable[tuple[int, int]], row_count: int, share: float) -> float:
+    """Return the timestamp by which (timestamp, count) pairs add up to more than a share of the rows, or to all."""
+    total = 0
+    for timestamp, count in sorted(deletes):
+        total += count
+        if total > share * row_count or total >= row_count:
             return timestamp
     return math.inf
 

@@ -63,9 +63,11 @@ from elanus.nodes.coordinator.jobs.compaction_policy import (
     reclaimable_from,
     replace_segments,
     row_expiry_of,
+    shard_reclaimable_from,
     unfolded,
     without_segments,
 )
+from elanus.nodes.coordinator.jobs.delete_files import merge_delete_files, plan_delete_merge
 from elanus.nodes.coordinator.jobs.manual_compaction import Compactions, Merge
 from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
@@ -140,6 +142,7 @@ class Background:
         workers: Workers,
         limits: BackgroundLimits,
     ) -> None:
+        self._context = context
         self._runtime = context.runtime
         self._manifests = context.manifests
         self._events = context.events
@@ -160,7 +163,7 @@ class Background:
         """When a collection next has space to reclaim, and the task that marks it then."""
         self._loop = Loop(context.runtime, "background work", self._begin_looks, Pace(), context.events)
         self._compactions = Compactions(limits.segment_bytes_max)
-        self._settled = SettledShards()
+        self._settled = SettledShards(limits.deleted_ratio_min)
         self._failures: dict[tuple[int, int], str] = {}
 
     def start(self, quarantine: Quarantine) -> None:
@@ -239,15 +242,22 @@ class Background:
             return False
         manifest = state.manifest
         await self._drop_files(collection, manifest)
+        # A running merge may still have to read the delete files.
+        if collection.collection_id not in self._tasks and (
+            files := plan_delete_merge(manifest, compose(self._purge_ms()))
+        ):
+            await merge_delete_files(self._context, self._guard, manifest, files)
         changed = self._settled.unsettled(collection, manifest)
-        replaced, merges_wait = self._begin_merges(collection, changed, calm)
+        replaced, merges_wait = self._begin_merges(collection, changed, self._policy(collection, manifest), calm)
         builds_wait = await self._begin_builds(collection, without_segments(changed, replaced))
         is_busy = collection.collection_id in self._tasks or self._compactions.is_waiting(collection.collection_id)
         if not (is_busy or merges_wait or builds_wait):
             self._settled.remember(collection, manifest)
         return merges_wait or builds_wait
 
-    def _begin_merges(self, collection: Collection, manifest: Manifest, calm: bool) -> tuple[Set[int], bool]:
+    def _begin_merges(
+        self, collection: Collection, manifest: Manifest, policy: CompactionPolicy, calm: bool
+    ) -> tuple[Set[int], bool]:
         """Start merges.
 
         Return the segments that merges will replace, and whether one waits for the shard to be idle.
@@ -265,7 +275,8 @@ class Background:
             return replaced, False
         building = {segment_id for task in tasks if task.index_id for segment_id in task.segment_ids}
         free = without_segments(manifest, replaced | building)
-        for inputs in plan_compactions(free, self._policy(collection, 2 if calm else self._limits.merge_count_min)):
+        few = msgspec.structs.replace(policy, merge_count_min=2)
+        for inputs in plan_compactions(free, few if calm else policy):
             bytes_max, clustered_by = bytes_allowed(inputs[0], self._merged_bytes_max), inputs[0].clustered_by
             # A single segment is split if data nodes have run out of memory.
             divides = len(inputs) == 1 and self._merged_bytes_max < self._limits.segment_bytes_max
@@ -273,10 +284,9 @@ class Background:
             self._begin_merge(collection, merge)
             merging.append(merge.segment_ids)
             replaced |= merge.segment_ids
-        few = self._policy(collection, 2)
         waits = bool(plan_compactions(without_segments(free, replaced), few))
         replaced |= merged_soon(manifest, merging, few)
-        self._await_reclaimable(collection, without_segments(free, replaced))
+        self._await_reclaimable(collection, without_segments(free, replaced), policy)
         return replaced, waits
 
     async def _begin_builds(self, collection: Collection, manifest: Manifest) -> bool:
@@ -312,17 +322,18 @@ class Background:
         lasts_s = build_s(entry, _field(collection, definition))
         return self._limits.compacts and may_await_its_like(entry, self._merged_bytes_max, age_s, lasts_s)
 
-    def _policy(self, collection: Collection, merge_count_min: int) -> CompactionPolicy:
+    def _policy(self, collection: Collection, manifest: Manifest) -> CompactionPolicy:
         limits, purge_ms = self._limits, self._purge_ms()
         return CompactionPolicy(
             self._merged_bytes_max,
-            merge_count_min,
+            limits.merge_count_min,
             limits.deleted_ratio_min,
             expire_before(ttl_ms(collection.properties), purge_ms),
             tuple(field.field_id for field in collection.schema.fields if field.is_function_output),
             expiry_of_rows(collection.properties, collection.schema, purge_ms),
             compose(purge_ms),
             Defined(collection.schema, collection.built_indexes),
+            shard_reclaimable_from(manifest, limits.deleted_ratio_min),
         )
 
     # --- reclaiming space -------------------------------------------------------------------------------------------
@@ -330,10 +341,10 @@ class Background:
         """Return the time before which deleted and expired rows may be purged; pinned reads cannot see them."""
         return max(0, self._runtime.clock.now_ms() - self._limits.retention_ms)
 
-    def _await_reclaimable(self, collection: Collection, manifest: Manifest) -> None:
+    def _await_reclaimable(self, collection: Collection, manifest: Manifest, policy: CompactionPolicy) -> None:
         """Look at the collection again when the first of its segments has enough deleted or expired rows to purge."""
-        segments, ratio = manifest.segments, self._limits.deleted_ratio_min
-        deleted = (reclaimable_from(one, manifest, ratio) for one in segments)
+        segments = manifest.segments
+        deleted = (reclaimable_from(one, manifest, policy) for one in segments)
         times_ms: list[float] = [physical_ms(int(one)) for one in deleted if math.isfinite(one)]
         if lifetime_ms := ttl_ms(collection.properties):
             times_ms += (physical_ms(expiry_of(one)) + lifetime_ms for one in segments)

@@ -1,7 +1,6 @@
-"""Builds use the threads they are given: told by the CPU time of others than the calling thread, not by the clock.
+"""Index builds use the threads they are given, measured by the CPU time of threads other than the caller.
 
-The threads of the matrix library are no business of a build's and are kept out: then whatever another thread does, the
-build gave it to do.
+BLAS threads are disabled, so any work on another thread was assigned by the build.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from elanus.index.scan.faiss_kernels import library
 from elanus.testing.conformance.index import IndexCase, index_cases
 
 SHARE_MIN = 0.02
-"""On a busy machine the other thread comes late to what is there to be done; alone it takes 0.1 to 0.5."""
+"""On a busy machine the second thread starts late; on an idle one its share is 0.1 to 0.5."""
 BUILDS_MAX = 10
 CASES = {case.index_type: case for case in reversed(list(index_cases()))}
 CHEAP = ("SPARSE_INVERTED_INDEX", "SPARSE_WAND")
-"""Built in milliseconds per thousand rows, in one thread."""
+"""Types that build in milliseconds per thousand rows on one thread."""
 
 
 @pytest.fixture(autouse=True)
@@ -35,7 +34,7 @@ def _matrices_in_one_thread() -> Iterator[None]:
 
 
 def share_of_others(case: IndexCase, threads: int) -> float:
-    """Of the CPU time of a build, what other threads than the caller took."""
+    """Return the fraction of a build's CPU time spent outside the calling thread."""
     all_s, own_s = time.process_time(), time.thread_time()
     registry.build(case.resolved, case.data.buildable, threads)
     all_s, own_s = time.process_time() - all_s, time.thread_time() - own_s
@@ -43,7 +42,7 @@ def share_of_others(case: IndexCase, threads: int) -> float:
 
 
 @pytest.mark.parametrize("long_bytes", [0, faiss_kernels.LONG_BYTES])
-def test_a_graph_is_filled_on_the_cores_of_the_caller_whatever_its_priority(
+def test_graph_build_uses_callers_thread_limit_at_any_priority(
     monkeypatch: pytest.MonkeyPatch, long_bytes: int
 ) -> None:
     class Graph:
@@ -58,7 +57,7 @@ def test_a_graph_is_filled_on_the_cores_of_the_caller_whatever_its_priority(
     assert seen == [(5, 3, long_bytes > 0)]
 
 
-def test_faiss_can_be_kept_from_asking_for_signals() -> None:
+def test_faiss_signal_polling_can_be_disabled() -> None:
     faiss = library()
     faiss.PythonInterruptCallback.reset()
     assert faiss.InterruptCallback.get_period_hint(1 << 40) == 1

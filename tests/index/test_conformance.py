@@ -24,19 +24,24 @@ from elanus.testing.conformance.index import (
 
 CASES = list(index_cases())
 FIRST_OF_ITS_TYPE = {case.label for case in {case.index_type: case for case in reversed(CASES)}.values()}
-"""Over their first type of vectors, under their first metric."""
+"""Each type's case with its first vector type and first metric."""
 QUICK = (check_file, check_masks, check_small)
 SLOW_TYPES = ("DISKANN", "HNSW_SQ", "HNSW_PQ", "HNSW_PRQ", "IVF_PQ")
-"""Built in seconds, of which compiling is the most for the first."""
+"""Types that take seconds to build; for the first, mostly compile time."""
 ALL_TYPES = ("HNSW", "IVF_FLAT", "BIN_IVF_FLAT", "SPARSE_INVERTED_INDEX")
-"""Others are only over floats without the mark `drill`: what differs between types of vectors is in these."""
+"""Types tested with every vector type by default, since they cover the differences.
+
+Others run on non-float vectors only in the extended tier.
+"""
 FILTERED = {
     FieldType.FLOAT16_VECTOR: Metric.L2,
     FieldType.BFLOAT16_VECTOR: Metric.IP,
     FieldType.INT8_VECTOR: Metric.COSINE,
 }
-"""By which metric filters are played over these without the mark `drill`: the planner knows them by their scores, and
-the metrics by floats, where it has all of them."""
+"""The metric with which each vector type's filter checks run by default.
+
+The planner sees only scores, and float vectors cover all metrics.
+"""
 
 
 def is_extended(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
@@ -46,12 +51,12 @@ def is_extended(check: Callable[[IndexCase], None], case: IndexCase) -> bool:
 
 
 def tried() -> Iterator[Any]:
-    """All checks of all cases; some of the first case of an index type are not `slow`."""
+    """Yield every check of every case; some checks of each type's first case are not marked `slow`."""
     for check in CHECKS:
         for case in CASES:
             quick = case.label in FIRST_OF_ITS_TYPE and check in QUICK and case.index_type not in SLOW_TYPES
             cost = (pytest.mark.extended,) if is_extended(check, case) else () if quick else (pytest.mark.slow,)
-            # Any worker may take a case, whose checks have the file in common.
+            # Keep a case's checks on one worker, because they share its index file.
             marks = (*cost, pytest.mark.xdist_group(case.label))
             yield pytest.param(check, case, id=f"{check.__name__.removeprefix('check_')}-{case.label}", marks=marks)
 

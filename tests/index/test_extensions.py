@@ -1,4 +1,4 @@
-"""An index type from another package: found by its entry point, judged by the published suite, driven by pymilvus."""
+"""An index type from a plug-in package: entry point discovery, the conformance suite, and use through pymilvus."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ FIELD = FieldSchema(100, "v", FieldType.FLOAT_VECTOR, type_params={"dim": "24"})
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The example, and two types that should not be accepted."""
+    """Install the example and two faulty index types."""
     folder = tmp_path_factory.mktemp("installed")
     names = {"HYPERPLANES": "elanus_hyperplanes:Hyperplanes", "FORGETFUL": "broken:Forgetful"}
     names |= {"FAULTY": "broken:Faulty", "MISSING": "nowhere:Nothing", "MISNAMED": "broken:Faulty"}
@@ -57,7 +57,7 @@ def test_the_suite_accepts_the_example(installed: Path) -> None:
     check_index(CASE)
 
 
-def test_the_suite_rejects_an_index_that_forgets_the_mask(installed: Path) -> None:
+def test_the_suite_rejects_an_index_that_ignores_the_mask(installed: Path) -> None:
     with pytest.raises(AssertionError, match="does not pass"):
         check_index(IndexCase("FORGETFUL", Metric.COSINE, CASE.params, CASE.weak, CASE.strong))
 
@@ -73,14 +73,14 @@ def test_the_suite_rejects_an_index_that_forgets_the_mask(installed: Path) -> No
         ("ABSENT", {}, "invalid parameter[expected=valid index][actual=invalid index type: ABSENT]"),
     ],
 )
-def test_refused(installed: Path, name: str, params: dict[str, str], message: str) -> None:
+def test_invalid_definitions_are_rejected(installed: Path, name: str, params: dict[str, str], message: str) -> None:
     with pytest.raises(IndexParameterError) as caught:
         registry.validate_definition({"index_type": name, "metric_type": "COSINE"} | params, FIELD)
     assert message in caught.value.message
 
 
 @pytest.mark.slow
-def test_pymilvus_builds_and_searches_it_and_a_fault_in_it_ends_nothing(
+def test_plugin_index_works_through_pymilvus_and_its_errors_are_contained(
     installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", python_path(installed))
@@ -94,7 +94,7 @@ def test_pymilvus_builds_and_searches_it_and_a_fault_in_it_ends_nothing(
             index = {"index_type": index_type, "metric_type": "COSINE", "params": {"bits": 256}}
             try:
                 create_index(client, index_type, index)
-            except Exception as error:  # pymilvus waits for the build and tells of its failure
+            except Exception as error:  # pymilvus waits for the build and raises its failure
                 assert "no such plane" in str(error)
             client.load_collection(index_type)
             described = client.describe_index(index_type, "v")

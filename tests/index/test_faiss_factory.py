@@ -1,4 +1,4 @@
-"""Index types by faiss's own names, against what faiss's factory makes of these."""
+"""faiss factory strings as index types, checked against faiss's own factory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Index files of another version of their type's format: built again, not refused, and never taken for damage."""
+"""Index files of another format version are rebuilt, not rejected or treated as corrupt."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ def segment(*indexes: IndexFile) -> SegmentEntry:
 
 
 @pytest.mark.parametrize("file", OTHERS)
-def test_a_segment_with_a_file_that_nobody_reads_lacks_its_index(file: IndexFile) -> None:
+def test_segment_with_unreadable_index_version_needs_a_build(file: IndexFile) -> None:
     assert not is_readable(file)
     assert needs_index(segment(file), DEFINITION, SCHEMA)
     assert footprint(segment(file)) == footprint(segment())
 
 
-def test_the_new_file_takes_its_place_once() -> None:
+def test_rebuilt_file_replaces_old_one_once() -> None:
     assert is_readable(CURRENT)
     assert not needs_index(segment(CURRENT), DEFINITION, SCHEMA)
     manifest = Manifest("v", 1, 1, "t", 1, segments=(segment(OUTDATED),))
@@ -67,8 +67,8 @@ def test_the_new_file_takes_its_place_once() -> None:
         "BIN_IVF_FLAT",
     ],
 )
-def test_files_whose_effort_was_measured_with_easier_queries_are_built_again(index_type: str) -> None:
-    """Version 1 holds points measured with stored rows alone: by them a filtered search finds less than is promised."""
+def test_files_with_outdated_calibration_are_rebuilt(index_type: str) -> None:
+    """Version 1 was calibrated with stored rows only, so filtered searches would miss the promised recall."""
     file = IndexFile(7, 101, index_type, "L2", FileRef("first", 1000, 0))
     assert file.version == 1
     assert not is_readable(file)
@@ -78,7 +78,7 @@ def test_files_whose_effort_was_measured_with_easier_queries_are_built_again(ind
 
 
 @pytest.mark.slow
-def test_a_server_of_another_release_builds_the_file_again_and_refuses_a_damaged_one(
+def test_other_release_rebuilds_index_file_and_rejects_a_damaged_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = example("hyperplanes")
@@ -119,7 +119,7 @@ def test_a_server_of_another_release_builds_the_file_again_and_refuses_a_damaged
     assert keys[0] != keys[1]
     _without_the_package(package, data)
     install(package, {"elanus_hyperplanes": second}, names)
-    # The file that was built again is the one that is read from then on.
+    # From now on the rebuilt file is the one that is read.
     flipped = bytearray(keys[1].read_bytes())
     flipped[len(flipped) // 2] ^= 1
     keys[1].write_bytes(flipped)
@@ -135,7 +135,7 @@ def test_a_server_of_another_release_builds_the_file_again_and_refuses_a_damaged
 
 
 def _without_the_package(package: Path, data: Path) -> None:
-    """Rows are served on; a search by the index that nobody knows is refused, and ends nothing."""
+    """Check that rows are still served, and that a search on the unknown index fails without stopping the server."""
     install(package, {}, {})
     server = LocalServer(data).wait_ready()
     client = MilvusClient(server.uri)

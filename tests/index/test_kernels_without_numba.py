@@ -1,5 +1,4 @@
-"""How kernels come to run compiled: not where numba is absent, in a process of its own where the work can be kept, and
-never while a search waits."""
+"""Kernel compilation: skipped without numba, done in a subprocess if it can be cached, and never blocking a search."""
 
 from __future__ import annotations
 
@@ -69,7 +68,7 @@ def answer(code: str, environment: dict[str, str]) -> str:
 
 @pytest.fixture
 def summing(tmp_path: Path) -> dict[str, str]:
-    """What a process needs to find the module `summing`, and the package as it is found here; it has no home."""
+    """Return an environment without a home directory in which `summing` and Elanus are importable."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
     modules = tmp_path / "modules"
     modules.mkdir()
@@ -82,14 +81,14 @@ def found_in(modules: Path) -> str:
 
 
 @pytest.mark.slow
-def test_without_numba_the_twins_answer() -> None:
+def test_numpy_fallbacks_are_used_without_numba() -> None:
     code = SEARCH.format(prepare="sys.modules['numba'] = None")
     assert answer(code, dict(os.environ)) == "[[1, 0, -1]] [[3.0, 1.0, -inf]] False"
 
 
 @pytest.mark.slow
-def test_a_search_is_answered_while_the_compiler_is_at_work(tmp_path: Path) -> None:
-    """Here it never ends: whoever waits for it hangs."""
+def test_search_does_not_wait_for_compilation(tmp_path: Path) -> None:
+    """Compilation never finishes here, so waiting for it would hang."""
     pytest.importorskip("numba", reason="this platform has no numba: nothing is compiled")
     endless = "import threading; from elanus.base.jit import Announcement\n"
     endless += "Announcement.tell = lambda name: threading.Event().wait()"
@@ -98,17 +97,18 @@ def test_a_search_is_answered_while_the_compiler_is_at_work(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_where_nothing_can_be_kept_a_process_compiles_for_itself(tmp_path: Path, summing: dict[str, str]) -> None:
-    """And not a byte is written anywhere."""
+def test_without_cache_directory_kernels_compile_in_process(tmp_path: Path, summing: dict[str, str]) -> None:
+    """Nothing is written to disk."""
     before = sorted(tmp_path.rglob("*"))
     assert answer(CALL.format(way="__call__"), summing | {"TMPDIR": str(tmp_path)}) == "3.0 3.0 [] 1"
     assert sorted(tmp_path.rglob("*")) == before
 
 
 @pytest.mark.slow
-def test_kernels_are_compiled_once_by_a_process_of_their_own(tmp_path: Path, summing: dict[str, str]) -> None:
-    """Kept in the user's folder, and read by whoever wants them, from whatever installation; the first one is told that
-    it takes long."""
+def test_kernels_are_compiled_once_in_a_subprocess(tmp_path: Path, summing: dict[str, str]) -> None:
+    """They are cached in the user's directory and shared by all installations; the first caller is told of
+    the delay.
+    """
     environment = summing | {"XDG_CACHE_HOME": str(tmp_path / "cache")}
     assert answer(CALL.format(way="soon"), environment) == "-3.0 3.0 ['total'] 0"
     assert list((tmp_path / "cache" / "elanus" / "kernels").rglob("*.nbc"))
@@ -116,7 +116,7 @@ def test_kernels_are_compiled_once_by_a_process_of_their_own(tmp_path: Path, sum
     assert answer(CALL.format(way="__call__"), environment | {"PYTHONPATH": found_in(other)}) == "3.0 3.0 [] 0"
 
 
-def test_a_private_folder_is_this_users_alone(tmp_path: Path) -> None:
+def test_private_directory_is_accessible_only_to_its_user(tmp_path: Path) -> None:
     found = private_folder("things", {"HOME": str(tmp_path)})
     assert found == str(tmp_path / ".cache" / "elanus" / "things")
     assert private_folder("things", {"XDG_CACHE_HOME": str(tmp_path / "cache")}) is not None

@@ -1,4 +1,4 @@
-"""A server killed in the middle of a build has the index a while after its next start."""
+"""An index build interrupted by a kill completes after the restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a load is estimated to take beside what it takes, and whether an index is mapped where the user said so."""
+"""Memory estimates of loaded indexes against measured use, and the mmap setting."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def run(folder: Path, action: str, index_type: str, said: str = "") -> str:
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], tuple[Path, str]]:
-    """Writes a segment with an index of that type, once: the folder, and the segment's entry."""
+    """Return a cached function that writes a segment with an index type and returns its directory and entry."""
 
     @cache
     def write(index_type: str) -> tuple[Path, str]:
@@ -92,7 +92,7 @@ def test_two_processes_share_what_they_map(written: Callable[[str], tuple[Path, 
 
 
 def _measured(process: subprocess.Popen[str]) -> tuple[int, int, int]:
-    """What the process has while it holds what it loaded."""
+    """Return the process's memory figures while it holds the loaded segment."""
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.write("\n")
@@ -107,7 +107,7 @@ KEPT_AS = {
     "disk": ({"index_type": "DISKANN", "metric_type": "L2"}, ".diskann"),
     "bits": ({"index_type": "BIN_FLAT", "metric_type": "HAMMING"}, "/vector-104"),
 }
-"""Fields, how each is indexed, and what its file's name contains."""
+"""Each field, its index parameters, and a substring of its index file's name."""
 
 
 @pytest.mark.slow
@@ -159,7 +159,7 @@ def _mapped(process_id: int) -> dict[str, bool]:
 
 
 @pytest.mark.slow
-def test_a_load_beyond_the_memory_there_is_is_refused_and_ends_nothing(tmp_path: Path) -> None:
+def test_load_over_memory_limit_is_rejected_and_server_survives(tmp_path: Path) -> None:
     server = LocalServer(tmp_path / "data", "--set", "segment.loaded_bytes_max=500000").wait_ready()
     client = MilvusClient(server.uri)
     try:

@@ -1,4 +1,4 @@
-"""A metric from another package: found by its entry point, judged by the published suite, driven by pymilvus."""
+"""A metric from a plug-in package: entry point discovery, the conformance suite, and use through pymilvus."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ BITS = FieldSchema(100, "v", FieldType.BINARY_VECTOR, type_params={"dim": "24"})
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The example, and others that should not all be accepted."""
+    """Install the example and further metrics, some of them faulty."""
     folder = tmp_path_factory.mktemp("installed")
     modules = {"elanus_manhattan": example("manhattan"), "others": OTHERS}
     install(folder, modules, {"elanus.metrics": NAMES, "elanus.indexes": {"COARSE": "others:Coarse"}})
@@ -137,7 +137,7 @@ def test_the_suite_accepts_the_example(installed: Path) -> None:
         ("COSINE", "cannot be replaced"),
     ],
 )
-def test_the_suite_rejects(installed: Path, name: str, message: str) -> None:
+def test_the_suite_rejects_faulty_metrics(installed: Path, name: str, message: str) -> None:
     with pytest.raises((AssertionError, ValueError, ElanusError), match=message):
         check_metric(name, lambda query, vector: float(abs(query - vector).sum()))
 
@@ -159,7 +159,9 @@ def test_the_suite_rejects(installed: Path, name: str, message: str) -> None:
         ("FLAT", "ABSENT", FIELD, "float vector index does not support metric type: ABSENT"),
     ],
 )
-def test_refused(installed: Path, index_type: str, metric: str, field: FieldSchema, message: str) -> None:
+def test_invalid_definitions_are_rejected(
+    installed: Path, index_type: str, metric: str, field: FieldSchema, message: str
+) -> None:
     with pytest.raises(ElanusError) as caught:
         registry.validate_definition({"index_type": index_type, "metric_type": metric}, field)
     assert message in caught.value.message
@@ -167,7 +169,7 @@ def test_refused(installed: Path, index_type: str, metric: str, field: FieldSche
 
 
 @pytest.mark.parametrize("index_type", ["FLAT", "COARSE"])
-def test_taken_by_exact_search_and_by_the_index_that_declares_it(installed: Path, index_type: str) -> None:
+def test_metric_is_accepted_by_flat_and_indexes_that_declare_it(installed: Path, index_type: str) -> None:
     stored = registry.validate_definition({"index_type": index_type, "metric_type": "manhattan"}, FIELD)
     resolved = registry.resolve(stored, FIELD)
     assert resolved.metric is Metric("MANHATTAN")
@@ -175,23 +177,23 @@ def test_taken_by_exact_search_and_by_the_index_that_declares_it(installed: Path
     assert Metric("UPSIDE").larger_is_better
 
 
-def test_the_suite_accepts_an_index_for_it(installed: Path) -> None:
+def test_the_suite_accepts_an_index_for_the_metric(installed: Path) -> None:
     check_index(IndexCase("COARSE", Metric("MANHATTAN"), {}, weak={"spare": 1}, strong={"spare": 8}))
 
 
-def test_a_fault_in_a_metric_is_told_as_its_own(installed: Path) -> None:
+def test_error_in_metric_names_the_metric(installed: Path) -> None:
     column = as_compared(Vectors(np.ones((5, 4), np.float32)), Metric("FAULTY"), {})
     with pytest.raises(MetricError, match="metric type FAULTY: ValueError"):
         search_planned(None, column, VectorSearch(np.ones((1, 4), np.float32), 2, Metric("FAULTY")))
 
 
-def test_a_metric_that_nobody_brings_is_refused() -> None:
+def test_unknown_metric_is_rejected() -> None:
     with pytest.raises(ElanusError, match="metric type GONE is not known, and no installed package provides it"):
         Metric("GONE")
 
 
 @pytest.mark.slow
-def test_pymilvus_searches_by_it(installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pymilvus_searches_with_plugin_metric(installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", python_path(installed))
     server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
@@ -230,7 +232,7 @@ def test_pymilvus_searches_by_it(installed: Path, tmp_path: Path, monkeypatch: p
 
 
 def _check_other_reads(client: MilvusClient, values: np.ndarray, distances: np.ndarray) -> None:
-    """Ranges, groups, iterators and hybrid searches by the metric."""
+    """Check range, grouped, iterator and hybrid searches with the metric."""
     order, query = np.argsort(distances), [values[7].tolist()]
     ring = {"radius": float(distances[order[30]]), "range_filter": float(distances[order[10]])}
     ranged = client.search("near", query, limit=50, search_params={"params": ring})[0]

@@ -1,4 +1,4 @@
-"""Indexes over columns with nulls: they hold what is given, nothing else, and find it as well as in a full column."""
+"""Indexes on nullable columns hold exactly the non-null vectors, with the same recall as on a full column."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def file_of(index_type: str, vectors: Any, given: Bools | None) -> bytes:
 
 @cache
 def index_of(index_type: str, which: str) -> tuple[VectorIndex, Data]:
-    """Where nothing is given stands what a query would find first."""
+    """Build an index over a column whose null slots hold the vectors that a query would rank first."""
     data = data_of(field_of(index_type).data_type)
     stored = data.stored.copy()
     stored[~GIVEN[which]] = data.stored[0]
@@ -60,8 +60,8 @@ def index_of(index_type: str, which: str) -> tuple[VectorIndex, Data]:
 @pytest.mark.slow
 @pytest.mark.parametrize("which", GIVEN)
 @pytest.mark.parametrize("index_type", TYPES)
-def test_what_is_given_is_found(index_type: str, which: str) -> None:
-    """With no other filter than that, and under one."""
+def test_non_null_vectors_are_found(index_type: str, which: str) -> None:
+    """Checked with and without an additional filter."""
     (index, data), given = index_of(index_type, which), GIVEN[which]
     assert (index.row_count, index.dimension) == data.shape
     scores = data.scores(index.metric)
@@ -74,8 +74,8 @@ def test_what_is_given_is_found(index_type: str, which: str) -> None:
         assert recall_by_score(found, scores, reference_best(scores, K, index.metric, keep), index.metric) >= 0.95
 
 
-def test_no_more_is_looked_at_than_in_a_full_column() -> None:
-    """The planner looks at more rows where fewer pass; a null is no row to look at."""
+def test_nulls_do_not_increase_search_cost() -> None:
+    """The planner widens a search when fewer rows pass, but nulls must not count as filtered rows."""
     index, data = index_of("HNSW", "few")
     alone = registry.load(memoryview(file_of("HNSW", data.stored[GIVEN["few"]], None)))
     assert index.params_for(K, 10 * K, {}) == alone.params_for(K, K, {})
@@ -84,7 +84,7 @@ def test_no_more_is_looked_at_than_in_a_full_column() -> None:
 
 @pytest.mark.parametrize("count", [0, 1, 5])
 @pytest.mark.parametrize("index_type", TYPES)
-def test_few_are_given(index_type: str, count: int) -> None:
+def test_very_few_non_null_vectors(index_type: str, count: int) -> None:
     data = data_of(field_of(index_type).data_type).first(50)
     given = np.zeros(50, np.bool_)
     given[: 7 * count : 7] = True
@@ -99,8 +99,8 @@ def test_a_build_in_place_gives_the_same_file() -> None:
     assert file_of("HNSW", stored.copy().view(OwnVectors), given) == file_of("HNSW", stored, given)
 
 
-def test_a_release_that_knows_no_such_files_reads_none() -> None:
-    """It reads exactly the version that it writes."""
+def test_files_with_nulls_have_a_version_older_releases_reject() -> None:
+    """A release reads only the versions that it writes."""
     whole = IndexFile(7, 101, "HNSW", "L2", FileRef("f", 1, 0), version=registry.file_version("HNSW"))
     partial = msgspec.structs.replace(whole, version=registry.file_version("HNSW", has_nulls=True))
     assert partial.version != whole.version

@@ -1,4 +1,4 @@
-"""Paths of indexes on JSON fields: what is written is read, what is not a path is refused."""
+"""Parsing and validation of JSON index paths."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def test_paths_are_read_as_written(name: str, steps: list[str | int], quote: str
 
 
 @pytest.mark.parametrize("text", ["", "1", "1.0", "/", "a.b", "a[", "a['x'", "a[x]", "a['x']b", "a[-1]", "a b"])
-def test_what_is_no_path_is_refused(text: str) -> None:
+def test_invalid_paths_are_rejected(text: str) -> None:
     with pytest.raises(RequestError, match="cannot parse identifier"):
         parse_path(text)
 
 
-def test_equal_paths_are_the_same_place_whatever_their_quotes() -> None:
+def test_paths_are_equal_regardless_of_quote_style() -> None:
     first = IndexDefinition(1, "i", 103, "j", {"json_path": "j['a'][0]"})
     second = IndexDefinition(2, "k", 103, "j", {"json_path": 'j["a"][0]'})
     assert first.path == second.path != IndexDefinition(3, "l", 103, "j", {}).path

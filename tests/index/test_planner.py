@@ -1,4 +1,6 @@
-"""The planner's promise: min(k, passing) rows whatever the mask, recall whatever its correlation, ranges exactly."""
+"""The planner returns min(k, passing) rows for any mask, keeps recall for correlated filters, and applies ranges
+exactly.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,7 @@ METRICS = (Metric.L2, Metric.IP, Metric.COSINE)
 
 
 class PerfectIndex:
-    """Finds everything and claims to cost nothing, so that the planner always asks it first."""
+    """An exact index that reports zero cost, so that the planner always tries it first."""
 
     index_type = "PERFECT"
     scores_exactly = True
@@ -67,7 +69,7 @@ class PerfectIndex:
 
 
 class ForgetfulIndex(PerfectIndex):
-    """Loses every second place of its answers."""
+    """An index that drops every second result."""
 
     def search(self, queries: Floats, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         found = super().search(queries, k, mask, params)
@@ -77,7 +79,7 @@ class ForgetfulIndex(PerfectIndex):
 
 
 class EvenIndex(PerfectIndex):
-    """Finds even rows only, for more than a query costs in company and less than it costs alone."""
+    """An index that finds only even rows, and costs more than a batched scan but less than a single-query scan."""
 
     def search(self, queries: Floats, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
         self.asked.append(len(queries))
@@ -89,7 +91,7 @@ class EvenIndex(PerfectIndex):
 
 @cache
 def data() -> tuple[Floats, Floats]:
-    """Clusters along a line, and queries near them."""
+    """Return clusters along a line, and queries near them."""
     random = np.random.default_rng(11)
     centres = random.normal(size=(40, 16))
     vectors = centres[random.integers(0, 40, ROWS)] + 0.5 * random.normal(size=(ROWS, 16))
@@ -117,7 +119,7 @@ BUILT: dict[str, dict[str, Setting]] = {
 
 
 METRIC_OF = dict(zip(BUILT, cycle(METRICS), strict=False))
-"""The conformance suite has all types under all metrics, one query at a time."""
+"""One metric per type; the conformance suite covers all combinations with single queries."""
 
 
 @cache
@@ -128,7 +130,7 @@ def real_index(kind: str) -> VectorIndex:
 
 @cache
 def mask_for(kind: str, share: float, metric: Metric) -> Bools:
-    """Random rows, or the rows nearest to, or farthest from, the first query."""
+    """Select random rows, or those nearest to or farthest from the first query."""
     count = round(share * ROWS)
     keep = np.zeros(ROWS, np.bool_)
     if kind == "random":
@@ -148,7 +150,7 @@ def mask_for(kind: str, share: float, metric: Metric) -> Bools:
     k=st.sampled_from([1, 10, 100]),
     forgetful=st.booleans(),
 )
-def test_a_perfect_or_forgetful_index_never_costs_a_row(
+def test_result_is_complete_with_perfect_or_lossy_index(
     kind: str, share: float, metric: Metric, query_count: int, k: int, forgetful: bool
 ) -> None:
     vectors, queries = data()[0], data()[1][:query_count]
@@ -170,7 +172,7 @@ def test_a_perfect_or_forgetful_index_never_costs_a_row(
     k=st.integers(1, 60),
     query_count=st.sampled_from([1, 20]),
 )
-def test_any_index_under_any_filter_gives_k_rows_and_nearly_the_right_ones(
+def test_any_index_and_filter_give_k_rows_with_high_recall(
     index_type: str, kind: str, count: int, k: int, query_count: int
 ) -> None:
     metric, vectors, queries = METRIC_OF[index_type], data()[0], data()[1][:query_count]
@@ -180,7 +182,7 @@ def test_any_index_under_any_filter_gives_k_rows_and_nearly_the_right_ones(
     scores = reference_scores(vectors, queries, metric)
     assert_well_formed(found, scores, k, metric, keep)
     assert ((found.rows >= 0).sum(axis=1) == min(k, mask.count)).all()
-    # Above NEARLY_ALL the user's own effort decides; one query of a few rows may miss one of them.
+    # Above NEARLY_ALL the user's search parameters decide; a single query with a small k may miss a row.
     if mask.count <= NEARLY_ALL * ROWS and query_count * k >= 100:
         assert recall_by_score(found, scores, reference_best(scores, k, metric, keep), metric) >= 0.95
 
@@ -209,7 +211,7 @@ def test_attempts_widen_step_by_step(kind: str, share: float, query_count: int) 
 
 
 @pytest.mark.parametrize("deleted", [0, 7])
-def test_an_effort_finds_the_same_rows_however_many_queries_ask(deleted: int) -> None:
+def test_explicit_search_parameters_give_same_rows_for_any_batch_size(deleted: int) -> None:
     vectors, queries = data()
     index, column = EvenIndex(vectors, Metric.L2), Vectors(vectors)
     mask = RowMask.of(np.arange(ROWS) >= deleted)
@@ -218,16 +220,15 @@ def test_an_effort_finds_the_same_rows_however_many_queries_ask(deleted: int) ->
     alone = [search_planned(index, column, replace(asked, queries=query[None]), mask) for query in queries]
     assert index.asked == [len(queries), *[1] * len(queries)]
     assert together.rows.tolist() == np.concatenate([one.rows for one in alone]).tolist()
-    # Without an effort nobody has measured what it finds: the cheapest way is the best one.
+    # Without explicit search parameters no recall is implied, so the cheapest plan wins.
     search_planned(index, column, replace(asked, params={"radius": 1e9}), mask)
     assert len(index.asked) == 1 + len(queries)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ef", [10, 20])
-def test_an_ef_finds_what_it_finds_in_a_plain_graph(ef: int) -> None:
-    """In one call and query by query: no less than faiss's own graph over the same vectors, which is what Milvus
-    searches."""
+def test_recall_at_given_ef_matches_faiss_hnsw(ef: int) -> None:
+    """Batched or not, recall is at least that of faiss's own HNSW graph, which is what Milvus searches."""
     chance = np.random.default_rng(8)
     made = chance.normal(size=(2200, 24)) @ chance.normal(size=(24, 128)) + chance.normal(size=(2200, 128))
     vectors, queries = np.split(normalised(made.astype(np.float32)), [2000])
@@ -256,7 +257,7 @@ def test_a_search_without_index_is_exact_and_a_foreign_index_is_refused() -> Non
         search_planned(PerfectIndex(vectors[:9], Metric.L2), Vectors(vectors), VectorSearch(queries, K, Metric.L2))
 
 
-def test_many_wide_searches_are_cut_into_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_wide_searches_are_split_into_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("elanus.index.planner.WIDTH_ENTRIES_MAX", 100)
     vectors, queries = data()
     index = PerfectIndex(vectors, Metric.IP)
@@ -276,7 +277,7 @@ def test_many_wide_searches_are_cut_into_blocks(monkeypatch: pytest.MonkeyPatch)
     with_index=st.booleans(),
     query_count=st.sampled_from([1, 8]),
 )
-def test_ranges_hold_what_the_definition_says(
+def test_range_search_matches_its_definition(
     metric: Metric, low: float, width: float, one_sided: bool, share: float, with_index: bool, query_count: int
 ) -> None:
     vectors, queries = data()[0], data()[1][:query_count]
@@ -317,7 +318,7 @@ def test_estimates_fall_with_the_work() -> None:
 
 
 @pytest.mark.parametrize("share", [0.5, 1.0])
-def test_the_index_is_not_asked_before_a_planned_search_is_run(share: float) -> None:
+def test_planning_does_not_query_the_index(share: float) -> None:
     vectors, queries = data()
     index, column = PerfectIndex(vectors, Metric.L2), Vectors(vectors)
     mask = RowMask.of(mask_for("random", share, Metric.L2))
@@ -343,11 +344,11 @@ EXTENDED = {
     "BIN_IVF_FLAT": {"nlist": "256"},
     "SPARSE_INVERTED_INDEX": {},
 }
-"""Definitions of every type that takes filters."""
+"""Definitions of every index type that supports filters."""
 
 
 def extended_data(index_type: str) -> Data:
-    """Rows of which ten pass at 0.01 %."""
+    """Return enough rows that ten pass a 0.01 % filter."""
     random = np.random.default_rng(17)
     if index_type == "BIN_IVF_FLAT":
         centres = random.integers(0, 256, (200, 16), np.uint8)
@@ -367,7 +368,7 @@ def extended_data(index_type: str) -> Data:
 @pytest.mark.extended
 @pytest.mark.parametrize("index_type", EXTENDED)
 @pytest.mark.sampled(2)
-def test_the_promise_holds_where_ten_of_many_rows_pass(index_type: str) -> None:
+def test_recall_holds_when_ten_of_many_rows_pass(index_type: str) -> None:
     data = extended_data(index_type)
     data_type, metric = DataType.FLOAT_VECTOR, Metric.L2
     weak: dict[str, object] = {"nprobe": 1}

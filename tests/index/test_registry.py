@@ -1,4 +1,4 @@
-"""Definitions and search parameters: what is accepted, and Milvus's words for what is not."""
+"""Validation of index definitions and search parameters, with Milvus's error messages."""
 
 from __future__ import annotations
 
@@ -177,7 +177,7 @@ def test_refused_definitions(params: dict[str, str], field: FieldSchema, message
     assert caught.value.code == 1100
 
 
-def test_a_type_not_served_says_so_by_its_class() -> None:
+def test_unsupported_index_type_has_its_own_error_class() -> None:
     with pytest.raises(IndexTypeNotServedError) as caught:
         registry.find_index_type("aisaq")
     assert caught.value.action is Action.UNSUPPORTED
@@ -266,7 +266,7 @@ def test_refused_searches(index_type: str, params: dict[str, object], message: s
     assert caught.value.code == 1100
 
 
-def test_what_a_built_index_refuses() -> None:
+def test_parameters_rejected_only_by_a_built_index() -> None:
     assert registry.search_refusal("HNSW", {"ef": 1}, 10) == "ef(1) should be larger than k(10)"
     assert registry.search_refusal("SCANN", {"reorder_k": 9}, 10) == "reorder_k(9) should be larger than k(10)"
     assert not registry.search_refusal("HNSW", {"ef": 10}, 10)

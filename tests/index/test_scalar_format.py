@@ -1,4 +1,4 @@
-"""Files of scalar indexes as they were written once, one folder for each version of the format, still answer."""
+"""Scalar index files of every released format version, one directory each, are still readable."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize("version", sorted(path.name for path in FOLDER.iterdir()))
 @pytest.mark.parametrize("name", sorted(ANSWERS))
-def test_stored_files_answer(version: str, name: str) -> None:
+def test_stored_files_are_searchable(version: str, name: str) -> None:
     data = memoryview(gzip.decompress((FOLDER / version / f"{name}.gz").read_bytes()))
     types = {"trie": "Trie"}
     ending = name.rpartition(".")[2]

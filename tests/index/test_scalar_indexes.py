@@ -1,4 +1,4 @@
-"""Scalar indexes over thousands of rows: the rows of a scan, whichever of the two the cost calls for."""
+"""Scalar indexes over thousands of rows match a scan, whichever of the two the cost model picks."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ SQUARE = "POLYGON ((2 2, 9 2, 9 9, 2 9, 2 2))"
 
 @cache
 def columns() -> dict[int, Column]:
-    """The same rows every time: NULLs, ties, NaN, empty texts and shapes."""
+    """Return deterministic columns with NULLs, ties, NaN, and empty strings and geometries."""
     chance = np.random.default_rng(5)
     valid = chance.random(ROWS) > 0.1
     words = [f"{chance.choice(['ab', 'é', 'xyz', ''])}{number:04d}{'q' * (number % 3)}" for number in range(700)]
@@ -104,7 +104,7 @@ def columns() -> dict[int, Column]:
 
 
 def shapes(chance: np.random.Generator) -> list[str]:
-    """Points, lines and squares, some of them empty."""
+    """Return points, lines and squares, some of them empty."""
     made = []
     for number, (x, y) in enumerate(chance.uniform(-60, 60, (ROWS, 2)).round(2).tolist()):
         side = 1 + number % 4
@@ -120,7 +120,7 @@ def shapes(chance: np.random.Generator) -> list[str]:
 
 
 class Rows:
-    """The rows as a source, with some indexes that are asked as they cost, or always."""
+    """A column source whose indexes are used either by cost or always."""
 
     def __init__(self, indexes: list[tuple[int, ScalarIndex]], *, always: bool) -> None:
         self.row_count = ROWS
@@ -129,11 +129,11 @@ class Rows:
         self._always = always
 
     def column(self, field_id: int) -> Column:
-        """All values of a field."""
+        """Return all values of a field."""
         return columns()[field_id]
 
     def lookup(self, leaf: RowLeaf) -> Lookup | None:
-        """The cheapest answer."""
+        """Return the cheapest lookup."""
         if isinstance(leaf, ColumnCompare):
             return None
         asked = [index.lookup(leaf) for field_id, index in self._indexes if field_id == leaf.operand.field_id]
@@ -145,7 +145,7 @@ class Rows:
 
 @cache
 def index_of(number: int) -> tuple[int, ScalarIndex, list[memoryview]]:
-    """An index of `INDEXES`, written and mapped."""
+    """Write and map an index of `INDEXES`."""
     name, params = INDEXES[number]
     field = SCHEMA.field(name)
     assert field is not None
@@ -156,12 +156,12 @@ def index_of(number: int) -> tuple[int, ScalarIndex, list[memoryview]]:
 
 
 def scanned(text: str) -> Mask:
-    """The rows that pass, by a scan."""
+    """Return the matching rows, by a scan."""
     return evaluate(parse_filter(text, SCHEMA), Rows([], always=False))
 
 
 def indexed(text: str, numbers: Any, *, always: bool) -> tuple[Mask, list[str]]:
-    """The rows that pass, and what answered."""
+    """Return the matching rows and the trace of what evaluated them."""
     trace: list[str] = []
     rows = Rows([index_of(number)[:2] for number in numbers], always=always)
     return evaluate(parse_filter(text, SCHEMA), rows, trace=trace), trace
@@ -174,7 +174,7 @@ PIECE = st.text("abéxyz0123q", max_size=4)
 
 
 def joined(values: list[Any]) -> str:
-    """As a list of the filter language."""
+    """Format values as a filter list."""
     return "[" + ", ".join(map(str, values)) + "]"
 
 
@@ -224,7 +224,7 @@ TREE = st.recursive(
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(TREE, st.sets(st.integers(0, len(INDEXES) - 1)), st.booleans())
-def test_the_rows_of_a_scan(text: str, numbers: set[int], always: bool) -> None:
+def test_indexes_match_a_scan(text: str, numbers: set[int], always: bool) -> None:
     assert np.array_equal(indexed(text, sorted(numbers), always=always)[0], scanned(text))
 
 
@@ -242,7 +242,7 @@ def test_the_rows_of_a_scan(text: str, numbers: set[int], always: bool) -> None:
         ("st_dwithin(place, 'POINT (5 5)', 100000)", "RTREE"),
     ],
 )
-def test_a_selective_predicate_is_left_to_the_index(text: str, index_type: str) -> None:
+def test_selective_predicate_uses_the_index(text: str, index_type: str) -> None:
     numbers = [number for number, (_, params) in enumerate(INDEXES) if params["index_type"] == index_type]
     found, trace = indexed(text, numbers, always=False)
     assert trace == [index_type]
@@ -251,11 +251,11 @@ def test_a_selective_predicate_is_left_to_the_index(text: str, index_type: str) 
 
 
 @pytest.mark.parametrize("text", ["many > -1000000000", "st_isvalid(place)", "few + 1 == 3"])
-def test_what_a_scan_does_better_is_scanned(text: str) -> None:
+def test_scan_is_used_when_cheaper(text: str) -> None:
     assert indexed(text, range(len(INDEXES)), always=False)[1] == ["scan"]
 
 
-def test_of_too_many_paths_the_others_are_scanned() -> None:
+def test_json_paths_beyond_the_limit_are_scanned() -> None:
     documents = [{"common": row % 3, "map": {f"k{row}": row}} for row in range(PATHS_MAX + 500)]
     column = Column(pa.array([json.dumps(one).encode() for one in documents], pa.large_binary()))
     field = SCHEMA.field("doc")
@@ -316,8 +316,8 @@ def test_no_rows_and_rows_of_nulls() -> None:
                 assert lookup.mask().tolist() == [False] * count
 
 
-def test_boxes_reach_around_the_globe_where_they_must() -> None:
-    """Points either side of the date line and over the pole are near; the box of the search may not cut them off."""
+def test_search_boxes_wrap_around_date_line_and_poles() -> None:
+    """Points across the date line or a pole are near, so the search box must include them."""
     for x, y, metres in ((179.9, 0.0, 50_000.0), (0.0, 89.9, 30_000.0), (10.0, 60.0, 300_000.0)):
         angle = math.degrees(metres / 6_371_000.0)
         points = [
@@ -341,7 +341,7 @@ def test_boxes_reach_around_the_globe_where_they_must() -> None:
 
 @settings(max_examples=50, deadline=None)
 @given(st.lists(st.text("abé\0", max_size=12), min_size=1, max_size=30), st.integers(1, 8), st.integers(5, 40))
-def test_grams_in_passes_are_those_of_one_pass(texts: list[str], length: int, windows_max: int) -> None:
+def test_multi_pass_ngram_build_matches_single_pass(texts: list[str], length: int, windows_max: int) -> None:
     data = b"".join(text.encode() for text in texts)
     offsets = np.cumsum([0, *(len(text.encode()) for text in texts)])
     whole = gram_lists(np.frombuffer(data, np.uint8), offsets, length)

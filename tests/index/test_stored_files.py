@@ -1,5 +1,7 @@
-"""Files of vector indexes as they were written once, one for each type and version of its format that is read, still
-answer. `python tests/index/test_stored_files.py` writes those that are missing, after a version has grown."""
+"""Vector index files of every type and readable format version are still searchable.
+
+After raising a version, run `python tests/index/test_stored_files.py` to write the missing files.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ from elanus.testing.conformance.index import IndexCase, file_of, index_cases
 FOLDER = Path(__file__).parent / "stored"
 ROWS = 120
 DRAWN = 3000
-"""Rows of which these are the first; of fewer or more, they would be others."""
+"""The number of rows generated, of which a prefix is used; another count would generate different rows."""
 METRICS = {
     "BIN_IVF_FLAT": Metric.HAMMING,
     "MINHASH_LSH": Metric.MHJACCARD,
@@ -30,7 +32,7 @@ CASES = {
     if case.metric is METRICS.get(case.index_type, Metric.L2)
     and case.data_type in (DataType.FLOAT_VECTOR, DataType.BINARY_VECTOR, DataType.SPARSE_FLOAT_VECTOR)
 }
-"""One of each type."""
+"""One case per index type."""
 
 
 def data_for(case: IndexCase) -> Data:
@@ -42,7 +44,7 @@ def path_of(case: IndexCase) -> Path:
 
 
 @pytest.mark.parametrize("index_type", sorted(CASES))
-def test_a_stored_file_answers(index_type: str) -> None:
+def test_stored_file_is_searchable(index_type: str) -> None:
     case = CASES[index_type]
     data = data_for(case)
     index = registry.load(memoryview(gzip.decompress(path_of(case).read_bytes())))

@@ -1,4 +1,4 @@
-"""Indexes over lists of vectors beside the exact scan: rows by MAX_SIM, and elements by a plain metric."""
+"""Indexes on vector arrays, checked against an exact scan: rows by MAX_SIM, and elements by a plain metric."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ TYPES = {
     "IVF_FLAT": {"nlist": "16"},
     "DISKANN": {"max_degree": "24", "search_list_size": "60"},
 }
-"""All that take lists."""
+"""All index types that support vector arrays."""
 
 
 @cache
 def data() -> tuple[MultiVectors, np.ndarray]:
-    """Rows of none to six vectors around a topic each, and queries of one to four about a topic."""
+    """Return rows of zero to six vectors and queries of one to four, each clustered around a topic."""
     random = np.random.default_rng(4)
     topics = random.normal(size=(60, DIMENSION))
 
@@ -66,7 +66,7 @@ def share(found: BestRows, truth: BestRows) -> float:
 @pytest.mark.slow
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("index_type", TYPES)
-def test_rows_are_found_with_their_own_scores(index_type: str, metric: Metric) -> None:
+def test_rows_are_found_with_exact_scores(index_type: str, metric: Metric) -> None:
     column, queries = data()
     index, file = index_of(index_type, metric)
     assert (index.row_count, index.dimension, index.metric) == (ROWS, DIMENSION, metric)
@@ -82,7 +82,7 @@ def test_rows_are_found_with_their_own_scores(index_type: str, metric: Metric) -
 
 
 @pytest.mark.slow
-def test_max_sim_is_another_name_of_the_one_by_cosine() -> None:
+def test_max_sim_is_an_alias_of_max_sim_cosine() -> None:
     column, queries = data()
     for index_type, params in TYPES.items():
         given = {"index_type": index_type, "metric_type": "MAX_SIM", **params}
@@ -97,7 +97,7 @@ def test_max_sim_is_another_name_of_the_one_by_cosine() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("in_memory", [False, True])
-def test_a_type_that_lives_on_disk_reads_pieces_of_its_file(tmp_path: Path, in_memory: bool) -> None:
+def test_disk_index_reads_ranges_of_its_file(tmp_path: Path, in_memory: bool) -> None:
     _, queries = data()
     index, file = index_of("DISKANN", Metric.MAX_SIM_IP)
     (tmp_path / "index").write_bytes(file)
@@ -111,7 +111,7 @@ def test_a_type_that_lives_on_disk_reads_pieces_of_its_file(tmp_path: Path, in_m
 
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("passing", [0.0, 0.01, 0.5, 1.0])
-def test_filters_give_every_row_there_is(metric: Metric, passing: float) -> None:
+def test_filtered_search_returns_full_results(metric: Metric, passing: float) -> None:
     column, queries = data()
     index, _ = index_of("HNSW", metric)
     keep = np.random.default_rng(1).random(ROWS) < passing
@@ -146,7 +146,7 @@ def test_empty_lists_and_queries_are_no_hits() -> None:
     assert (full.search(np.full((1, DIMENSION), np.nan, np.float32), 3, None, {}).rows == -1).all()
 
 
-def test_every_type_that_takes_lists_is_tried() -> None:
+def test_every_type_supporting_vector_arrays_is_covered() -> None:
     assert set(TYPES) == {
         kind.name
         for kind in registry.INDEX_TYPES.values()

@@ -1,4 +1,4 @@
-"""One server for this folder, and a client of it."""
+"""One server for all tests in this directory, and a client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServer]:
 
 @pytest.fixture
 def client(server: LocalServer) -> Iterator[MilvusClient]:
-    """A connection of the test's own."""
+    """A dedicated connection for the test."""
     connected = MilvusClient(server.uri)
     yield connected
     connected.close()

@@ -1,4 +1,4 @@
-"""DISKANN through a server: inserted, flushed, indexed, searched, killed, started again, and the same answers."""
+"""DISKANN end to end: results are the same after the server is killed and restarted."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def asked(client: MilvusClient, queries: np.ndarray, filter: str = "") -> list[l
     return [[(hit["id"], hit["distance"]) for hit in hits] for hits in found]
 
 
-def test_a_killed_server_answers_as_before(tmp_path: Path) -> None:
+def test_results_are_unchanged_after_kill(tmp_path: Path) -> None:
     stored, queries = vectors(ROWS, 1), vectors(20, 2)
     server = LocalServer(tmp_path / "data", *BACKGROUND).wait_ready()
     try:

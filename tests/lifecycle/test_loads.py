@@ -9,7 +9,7 @@ pytestmark = pytest.mark.slow
 
 
 def create(client: MilvusClient, name: str) -> None:
-    """A collection with two vectors, one of them without an index; not loaded."""
+    """Create an unloaded collection with two vector fields, one of them unindexed."""
     schema = client.create_schema(enable_dynamic_field=False)
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -23,7 +23,7 @@ def create(client: MilvusClient, name: str) -> None:
     client.insert(name, [{"id": key, "v": [key, 0], "w": [0, key], "n": key % 3} for key in range(9)])
 
 
-def test_some_fields_are_loaded(client: MilvusClient) -> None:
+def test_partial_field_load(client: MilvusClient) -> None:
     create(client, "fields")
     with pytest.raises(MilvusException, match="there is no vector index on field"):
         client.load_collection("fields")
@@ -114,8 +114,8 @@ def test_databases_deny_reading_and_writing(client: MilvusClient) -> None:
     client.drop_database("closed")
 
 
-def test_databases_deny_definitions(client: MilvusClient) -> None:
-    """Each kind by itself, or all at once; what undoes it is never denied."""
+def test_databases_deny_ddl(client: MilvusClient) -> None:
+    """Each kind of DDL can be denied alone or all together; lifting the denial is always allowed."""
     client.create_database("fixed")
     client.using_database("fixed")
     client.create_collection("c", dimension=2)
@@ -140,7 +140,7 @@ def test_databases_deny_definitions(client: MilvusClient) -> None:
     client.drop_database("fixed")
 
 
-def test_fields_join_a_loaded_collection(client: MilvusClient) -> None:
+def test_fields_are_added_to_a_loaded_collection(client: MilvusClient) -> None:
     client.create_collection("grows", dimension=2, consistency_level="Strong")
     client.insert("grows", [{"id": key, "vector": [key, 0]} for key in range(5)])
     client.flush("grows")

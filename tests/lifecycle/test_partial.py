@@ -49,7 +49,7 @@ def test_arrays_are_changed_in_place(client: MilvusClient) -> None:
             client.upsert("arrays", [{"id": 1, "name": "x"}], field_ops={field: FieldOp.array_append()})
 
 
-def test_isolated_searches_pin_the_key(client: MilvusClient) -> None:
+def test_isolated_searches_require_one_partition_key(client: MilvusClient) -> None:
     schema = client.create_schema(enable_dynamic_field=False)
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)

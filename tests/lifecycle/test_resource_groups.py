@@ -1,4 +1,4 @@
-"""Resource groups of a server with its one query node, as pymilvus and REST ask for them."""
+"""Resource groups of a standalone server, through pymilvus and REST."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def wants(node_count: int, **more: object) -> ResourceGroupConfig:
 
 @pytest.fixture
 def loaded(client: MilvusClient) -> Iterator[str]:
-    """A loaded collection; afterwards there is the default group alone."""
+    """Yield a loaded collection, and remove all but the default group afterwards."""
     client.create_collection("grouped", dimension=2, consistency_level="Strong")
     client.insert("grouped", [{"id": key, "vector": [key, 0]} for key in range(9)])
     client.flush("grouped")
@@ -37,7 +37,7 @@ def described(client: MilvusClient, name: str) -> ResourceGroupInfo:
     return found
 
 
-def test_the_one_node_goes_where_it_is_asked_for(client: MilvusClient, loaded: str) -> None:
+def test_single_query_node_moves_to_requesting_group(client: MilvusClient, loaded: str) -> None:
     assert client.list_resource_groups() == [DEFAULT]
     default = described(client, DEFAULT)
     assert (default.capacity, default.num_available_node, default.num_loaded_replica) == (1_000_000, 1, {loaded: 1})
@@ -58,7 +58,7 @@ def test_the_one_node_goes_where_it_is_asked_for(client: MilvusClient, loaded: s
     assert len(client.query(loaded, filter="id >= 0")) == 9
 
 
-def test_properties_say_where_a_collection_is_loaded(client: MilvusClient, loaded: str) -> None:
+def test_properties_select_resource_group_for_load(client: MilvusClient, loaded: str) -> None:
     client.create_resource_group("mine", config=wants(1))
     client.release_collection(loaded)
     client.alter_collection_properties(loaded, {"collection.resource_groups": "mine", "collection.replica.number": "1"})

@@ -1,4 +1,4 @@
-"""Scalar indexes through pymilvus: the same rows before, with and without one, and counters that tell which it was."""
+"""Scalar indexes through pymilvus: results are the same with and without one, and counters show which was used."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ INDEXES: dict[str, tuple[dict[str, object], str]] = {
         'doc["n"] > 390',
     ),
 }
-"""By field: an index and a filter that it answers."""
+"""For each field: an index and a filter that it supports."""
 _blanks = count(1)
 
 
 def fresh(filter: str) -> str:
-    """The same filter in a text that nobody has asked with, so that no kept answer serves it."""
+    """Return an equivalent filter with new text, to bypass the result cache."""
     return filter + " " * next(_blanks)
 
 
 def row(number: int) -> dict[str, object]:
-    """A row; every seventh has no word and no tags."""
+    """Return a row; every seventh has no word and no tags."""
     return {
         "id": number,
         "v": [float(number), 1.0],
@@ -55,7 +55,7 @@ def row(number: int) -> dict[str, object]:
 
 
 def fill(client: MilvusClient, name: str) -> None:
-    """A loaded collection of sealed rows without scalar indexes."""
+    """Create a loaded collection of sealed rows without scalar indexes."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -74,21 +74,21 @@ def fill(client: MilvusClient, name: str) -> None:
 
 
 def create_index(client: MilvusClient, name: str, field: str) -> None:
-    """The field's index of `INDEXES`, by its own name."""
+    """Create the field's index from `INDEXES`."""
     index = client.prepare_index_params()
     index.add_index(field, index_name=f"of_{field}", **INDEXES[field][0])
     client.create_index(name, index, sync=False)
 
 
 def create_json_index(client: MilvusClient, name: str, index_name: str, **params: str) -> None:
-    """An index of documents."""
+    """Create a JSON index."""
     index = client.prepare_index_params()
     index.add_index("doc", index_name=index_name, index_type="AUTOINDEX", params=params)
     client.create_index(name, index, sync=False)
 
 
 def wait_for(what: str, holds: Callable[[], bool]) -> None:
-    """Until it holds."""
+    """Wait until `holds` returns True."""
     until = time.monotonic() + WAIT_S_MAX
     while not holds():
         assert time.monotonic() < until, f"waited {WAIT_S_MAX} s for {what}"
@@ -96,19 +96,19 @@ def wait_for(what: str, holds: Callable[[], bool]) -> None:
 
 
 def is_finished(client: MilvusClient, name: str, field: str) -> bool:
-    """Whether all sealed rows are indexed."""
+    """Return whether all sealed rows are indexed."""
     state = client.describe_index(name, f"of_{field}")
     assert state["total_rows"] == state["indexed_rows"] + state["pending_index_rows"]
     return bool(state["state"] == "Finished" and state["indexed_rows"] == ROWS)
 
 
 def ids(client: MilvusClient, name: str, filter: str) -> list[int]:
-    """Keys that pass."""
+    """Return the matching keys."""
     return sorted(one["id"] for one in client.query(name, filter=filter, output_fields=["id"]))
 
 
 class Counted:
-    """A server that counts, and how often each way of answering was taken since it was last asked."""
+    """A server whose metrics show how each filter leaf was evaluated."""
 
     def __init__(self, folder: Path, *flags: str) -> None:
         self.server = LocalServer(folder, *flags, "--metrics-port", "0").wait_ready()
@@ -117,12 +117,12 @@ class Counted:
         self._url = f"http://127.0.0.1:{port[1]}/metrics"
 
     def answered(self) -> dict[str, float]:
-        """Leaves evaluated so far, by what answered."""
+        """Return the number of leaves evaluated so far, by index type or scan."""
         text = urllib.request.urlopen(self._url, timeout=10).read().decode()
         return {by: float(value) for by, value in re.findall(r'elanus_filter_leaves_total\{by="(\w+)"\} (\S+)', text)}
 
     def uses_index(self, ask: Callable[[], object]) -> bool:
-        """Whether what is asked is answered by indexes alone."""
+        """Return whether `ask` is evaluated by indexes alone."""
         before = self.answered()
         ask()
         after = self.answered()
@@ -143,7 +143,9 @@ def client(counted: Counted) -> Iterator[MilvusClient]:
     connected.close()
 
 
-def test_an_index_of_a_loaded_collection_serves_at_once_and_goes(counted: Counted, client: MilvusClient) -> None:
+def test_index_on_loaded_collection_is_used_immediately_and_can_be_dropped(
+    counted: Counted, client: MilvusClient
+) -> None:
     fill(client, "rows")
     expected = {field: ids(client, "rows", filter) for field, (_, filter) in INDEXES.items()}
     assert all(0 < len(found) < ROWS for found in expected.values())
@@ -166,7 +168,7 @@ def test_an_index_of_a_loaded_collection_serves_at_once_and_goes(counted: Counte
     assert counted.answered()["index"] > before
     found = client.search("rows", [[7.0, 1.0]], limit=50, filter=fresh("kind == 'k1'"))[0]
     assert [hit["id"] for hit in found] == sorted(expected["kind"], key=lambda n: (abs(n - 7), n))[:50]
-    # Rows that are not sealed yet are scanned, and found beside the others.
+    # Growing rows are scanned and returned with the others.
     client.insert("rows", [row(number) for number in range(ROWS, ROWS + 500)])
     assert ids(client, "rows", "number < 20") == [n for n in range(ROWS + 500) if n % 500 < 20]
     client.delete("rows", ids=list(range(ROWS, ROWS + 500)))
@@ -190,8 +192,8 @@ def test_whole_documents_are_indexed(counted: Counted, client: MilvusClient) -> 
         assert ids(client, "whole", fresh(filter)) == keys
 
 
-def test_strings_are_cast_to_numbers_where_an_index_says_so(counted: Counted, client: MilvusClient) -> None:
-    """As with Milvus the definition changes what is found; here it does so at once, indexed yet or not."""
+def test_strings_are_cast_to_numbers_by_index_definition(counted: Counted, client: MilvusClient) -> None:
+    """As in Milvus, the definition changes the results; here it does so immediately, before the index is built."""
     fill(client, "cast")
     filter = 'doc["price"] > 398.5'
     dear = [number for number in range(ROWS) if number % 400 == 399]

@@ -1,4 +1,4 @@
-"""Words through pymilvus: found as soon as their row is acknowledged, and by an index once it is sealed."""
+"""Text match through pymilvus: rows match once acknowledged, and use an index once sealed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ WORDS = ("vector", "database", "search", "engine", "index")
 
 
 def row(number: int) -> dict[str, object]:
-    """Two words and the number, apart in every third text; every seventh row has none."""
+    """Return a row with two words and its number, separated in every third text; every seventh row has no text."""
     first, second = WORDS[number % 5], WORDS[number // 5 % 5]
     between = "of a" if number % 3 == 0 else ""
     text = None if number % 7 == 0 else f"{first.title()} {between} {second}, number {number}!"
@@ -37,7 +37,7 @@ def row(number: int) -> dict[str, object]:
 
 
 def expected(count: int) -> dict[str, list[int]]:
-    """By filter, the rows that pass."""
+    """Return the matching rows of each filter."""
     numbers = [number for number in range(count) if number % 7]
     pairs = {number: (WORDS[number % 5], WORDS[number // 5 % 5]) for number in numbers}
     return {
@@ -55,7 +55,7 @@ def expected(count: int) -> dict[str, list[int]]:
 
 
 def create(client: MilvusClient) -> None:
-    """A loaded collection whose texts can be asked for words."""
+    """Create a loaded collection with text match enabled."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -65,7 +65,7 @@ def create(client: MilvusClient) -> None:
     client.create_collection("texts", schema=schema, index_params=index, consistency_level="Strong")
 
 
-def test_words_of_growing_and_sealed_rows(tmp_path: Path) -> None:
+def test_text_match_on_growing_and_sealed_rows(tmp_path: Path) -> None:
     counted = Counted(tmp_path / "data")
     client = MilvusClient(counted.server.uri)
     create(client)
@@ -88,7 +88,7 @@ def test_words_of_growing_and_sealed_rows(tmp_path: Path) -> None:
     client = MilvusClient(counted.server.uri)
     for filter, keys in expected(ROWS + 10).items():
         assert ids(client, "texts", filter) == [key for key in keys if key != 1]
-    # Rows from before the field was there hold its default.
+    # Rows older than the field hold its default.
     assert len(ids(client, "texts", "phrase_match(later, 'words of')")) == ROWS + 9
     found = client.search("texts", [[16.0, 1.0]], limit=2, filter="text_match(text, 'search 17')")[0]
     assert [hit["id"] for hit in found] == [17, 13]
@@ -96,8 +96,8 @@ def test_words_of_growing_and_sealed_rows(tmp_path: Path) -> None:
     counted.server.kill()
 
 
-def test_analyzers_can_be_tried(tmp_path: Path) -> None:
-    """Described in the call or those of a field, by gRPC and by REST; what none can be made of is refused."""
+def test_run_analyzer(tmp_path: Path) -> None:
+    """Covers inline and field analyzers over gRPC and REST; invalid configurations are rejected."""
     server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     english, quiet = {"type": "english"}, {"type": "standard", "stop_words": ["the"]}
@@ -133,8 +133,8 @@ def test_analyzers_can_be_tried(tmp_path: Path) -> None:
     server.kill()
 
 
-def test_the_words_of_a_search_are_marked_in_its_hits(tmp_path: Path) -> None:
-    """Those that were searched, and those of a filter; the text itself need not be asked for."""
+def test_search_terms_are_highlighted_in_hits(tmp_path: Path) -> None:
+    """Covers query terms and filter terms; the text need not be an output field."""
     server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     schema = client.create_schema()

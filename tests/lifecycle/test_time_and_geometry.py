@@ -1,4 +1,4 @@
-"""Times and shapes through pymilvus: what is sent, stored, filtered and shown."""
+"""TIMESTAMPTZ and GEOMETRY fields through pymilvus: insert, filter and output."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TIMES = {
 
 
 def create(client: MilvusClient, name: str, **more: object) -> None:
-    """A loaded collection `name` with a GEOMETRY `g` and a TIMESTAMPTZ `t`, both nullable."""
+    """Create a loaded collection with a GEOMETRY `g` and a TIMESTAMPTZ `t`, both nullable."""
     schema = client.create_schema(enable_dynamic_field=False)
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("v", DataType.FLOAT_VECTOR, dim=2)
@@ -42,11 +42,11 @@ def create(client: MilvusClient, name: str, **more: object) -> None:
 
 
 def ids(client: MilvusClient, name: str, filter: str, **more: object) -> list[int]:
-    """Keys that pass the filter."""
+    """Return the keys that match the filter."""
     return sorted(row["id"] for row in client.query(name, filter=filter, output_fields=["id"], **more))
 
 
-def test_shapes(client: MilvusClient) -> None:
+def test_geometries(client: MilvusClient) -> None:
     create(client, "shapes")
     client.insert("shapes", [{"id": key, "v": [key, 0], "g": shape} for key, shape in SHAPES.items()])
     for _ in range(2):
@@ -68,7 +68,7 @@ def test_shapes(client: MilvusClient) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "POINT ()", "POLYGON ((0 0, 1 1))", "LINESTRING (0 0)", "nonsense"])
-def test_what_is_no_shape_is_refused(client: MilvusClient, text: str) -> None:
+def test_invalid_geometries_are_rejected(client: MilvusClient, text: str) -> None:
     create(client, "no_shapes")
     with pytest.raises(MilvusException, match="syntax error"):
         client.insert("no_shapes", [{"id": 1, "v": [0, 0], "g": text}])
@@ -83,7 +83,7 @@ def test_what_is_no_shape_is_refused(client: MilvusClient, text: str) -> None:
             client.query("no_shapes", filter=wrong)
 
 
-def test_times(client: MilvusClient) -> None:
+def test_timestamps(client: MilvusClient) -> None:
     create(client, "times", properties={"timezone": "Asia/Shanghai"})
     client.insert("times", [{"id": key, "v": [key, 0], "t": time} for key, time in TIMES.items()])
     for _ in range(2):
@@ -114,7 +114,7 @@ def test_times(client: MilvusClient) -> None:
     assert ids(client, "times", "id > 0") == [2, 3, 4, 5]
 
 
-def test_wrong_times_are_refused(client: MilvusClient) -> None:
+def test_invalid_timestamps_are_rejected(client: MilvusClient) -> None:
     create(client, "wrong_times")
     for text in ("never", "2025-04-31 00:00:00", "2025-02-29 00:00:00", "2025-01-01T00:00:00+24:00"):
         with pytest.raises(MilvusException) as caught:
@@ -134,7 +134,7 @@ def test_wrong_times_are_refused(client: MilvusClient) -> None:
         client.add_collection_field("wrong_times", "s", DataType.TIMESTAMPTZ, nullable=True, default_value="soon")
 
 
-def test_zones_come_from_databases(client: MilvusClient) -> None:
+def test_time_zone_is_inherited_from_database(client: MilvusClient) -> None:
     client.create_database("zones", properties={"timezone": "Asia/Tokyo"})
     client.use_database("zones")
     create(client, "here")

@@ -1,4 +1,4 @@
-"""A member of a network in a process of its own: serves the conformance suite's role on a port, tells its address."""
+"""A subprocess that serves the conformance suite's role on a port and prints its address."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames arrive whole however the stream is cut; what does not speak the protocol costs nothing but its connection."""
+"""Frames survive any fragmentation of the stream, and a protocol violation closes only its own connection."""
 
 from __future__ import annotations
 
@@ -41,16 +41,16 @@ def packed(kind: int, number: int = 0, body: bytes = b"", method: int = 0) -> by
     return HEAD.pack(len(body), kind, method, number) + body
 
 
-# --- cutting --------------------------------------------------------------------------------------------------------
+# --- fragmentation ---
 @settings(max_examples=60, deadline=None)
 @given(sent=st.lists(FRAMES, max_size=8), cuts=st.randoms(use_true_random=False))
-def test_frames_arrive_whole_however_the_stream_is_cut(sent: list[Frame], cuts: random.Random) -> None:
+def test_frames_survive_any_fragmentation(sent: list[Frame], cuts: random.Random) -> None:
     stream = b"".join(packed(kind, number, body, method) for kind, method, number, body in sent)
     assert asyncio.run(received(stream, lambda: cuts.choice((1, 14, 15, 16, 1000, SCRATCH_BYTES)))) == sent
 
 
 async def received(stream: bytes, piece: Callable[[], int]) -> list[Frame]:
-    """What a connection makes of these bytes when it gets them in such pieces."""
+    """Return the frames that a connection parses from these bytes, delivered in chunks of size `piece()`."""
     runtime, taken = real_runtime(lambda name, error: None), list[Frame]()
 
     def take(connection: Connection, kind: FrameKind, method: int, number: int, body: Body) -> None:
@@ -73,9 +73,9 @@ async def received(stream: bytes, piece: Callable[[], int]) -> list[Frame]:
     return taken
 
 
-# --- strangers ------------------------------------------------------------------------------------------------------
+# --- misbehaving peers ---
 class Raw:
-    """A peer that sends what it likes to a member of the network."""
+    """A peer that sends arbitrary bytes to a member."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, token: str) -> None:
         self.reader = reader
@@ -92,12 +92,12 @@ class Raw:
         return packed(FrameKind.HELLO, body=msgspec.msgpack.encode(msgspec.structs.replace(self._hello, **changed)))
 
     async def frame(self) -> tuple[int, int, bytes]:
-        """The next one from the server: kind, number, body."""
+        """Return the server's next frame as (kind, number, body)."""
         length, kind, _, number = HEAD.unpack(await self.reader.readexactly(HEAD.size))
         return kind, number, await self.reader.readexactly(length)
 
     async def ended(self) -> None:
-        """Wait until the server has hung up."""
+        """Wait until the server has closed the connection."""
         try:
             async with asyncio.timeout(10.0):
                 while await self.reader.read(65536):
@@ -108,7 +108,7 @@ class Raw:
 
 
 class Served:
-    """A member that serves, and a good client of it."""
+    """A serving member and a well-behaved client."""
 
     def __init__(self, network: Loopback) -> None:
         self.network = network
@@ -126,7 +126,7 @@ class Served:
         await self._member.close()
 
     async def is_well(self) -> None:
-        """The good client is served, nobody else holds a task, and nothing was reported."""
+        """Assert that the well-behaved client is served, no task leaked and no error was reported."""
         assert await self.postman.add(1) == 2
         await until(lambda: self.network.runtime.tasks.names() == ["keep a connection alive"] * 2)
         assert not self.network.reported
@@ -174,7 +174,7 @@ GARBAGE: dict[str, Callable[[Raw], bytes]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", GARBAGE)
-def test_what_does_not_speak_the_protocol_is_cut_off(name: str) -> None:
+def test_protocol_violation_closes_the_connection(name: str) -> None:
     async def scenario(served: Served) -> None:
         raw = await Raw.to(served.address)
         raw.writer.write(GARBAGE[name](raw))
@@ -185,7 +185,7 @@ def test_what_does_not_speak_the_protocol_is_cut_off(name: str) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(garbage=st.binary(min_size=1, max_size=200), greets=st.booleans())
-def test_no_bytes_do_harm(garbage: bytes, greets: bool) -> None:
+def test_arbitrary_bytes_are_harmless(garbage: bytes, greets: bool) -> None:
     async def scenario(served: Served) -> None:
         raw = await Raw.to(served.address)
         raw.writer.write((raw.hello() if greets else b"") + garbage)
@@ -201,8 +201,8 @@ def test_no_bytes_do_harm(garbage: bytes, greets: bool) -> None:
     play(run)
 
 
-def test_a_stranger_that_keeps_talking_is_let_go() -> None:
-    """One that is never silent and never says who it is."""
+def test_peer_that_never_completes_handshake_is_disconnected() -> None:
+    """The peer keeps sending pings but never identifies itself."""
 
     async def scenario(served: Served) -> None:
         raw = await Raw.to(served.address)
@@ -219,7 +219,7 @@ def test_a_stranger_that_keeps_talking_is_let_go() -> None:
 @pytest.mark.parametrize(
     "answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", packed(FrameKind.REPLY), packed(FrameKind.HELLO), b""]
 )
-def test_a_server_that_speaks_something_else_was_not_reached(answer: bytes) -> None:
+def test_server_with_another_protocol_is_unavailable(answer: bytes) -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(answer)
         await writer.drain()
@@ -236,7 +236,7 @@ def test_a_server_that_speaks_something_else_was_not_reached(answer: bytes) -> N
     play(scenario)
 
 
-def test_a_server_of_another_format_is_named() -> None:
+def test_format_mismatch_is_reported() -> None:
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         hello = Hello(format=FORMAT + 1, cluster_id="cluster", token="token")
         writer.write(packed(FrameKind.HELLO, body=msgspec.msgpack.encode(Welcome(hello=hello, calls=()))))
@@ -256,7 +256,7 @@ def test_a_server_of_another_format_is_named() -> None:
 
 # --- bounds ---------------------------------------------------------------------------------------------------------
 @pytest.mark.slow
-def test_calls_under_way_are_bounded_and_the_refused_ones_were_not_begun() -> None:
+def test_calls_in_flight_are_bounded_and_rejected_ones_never_start() -> None:
     async def scenario(served: Served) -> None:
         waiting = [asyncio.ensure_future(served.postman.search(60.0)) for _ in range(INTERNAL_CALLS_MAX)]
         await until(lambda: served.desk.begun == INTERNAL_CALLS_MAX)
@@ -271,7 +271,7 @@ def test_calls_under_way_are_bounded_and_the_refused_ones_were_not_begun() -> No
 
 
 @pytest.mark.slow
-def test_a_peer_that_calls_and_takes_no_answer_is_cut_off() -> None:
+def test_peer_that_reads_no_replies_is_disconnected() -> None:
     async def scenario(served: Served) -> None:
         raw = await Raw.to(served.address)
         raw.writer.transport.pause_reading()
@@ -291,7 +291,7 @@ def test_a_peer_that_calls_and_takes_no_answer_is_cut_off() -> None:
     serving(scenario)
 
 
-def test_a_read_given_up_before_it_began_leaves_nothing() -> None:
+def test_read_cancelled_before_start_leaks_nothing() -> None:
     async def scenario(served: Served) -> None:
         raw = await Raw.to(served.address)
         call = packed(FrameKind.CALL, 1, methods(Postman)["search"].encode_call((60.0,), {}), number_of("search"))

@@ -1,4 +1,4 @@
-"""Mutual TLS between processes: who has a certificate of the authority gets in, and nobody else."""
+"""Mutual TLS between processes admits only certificates signed by the cluster's CA."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.link.test_transport import Loopback, play
 
 
 def certificates(folder: Path, name: str) -> Tls | None:
-    """An authority, and a certificate for `elanus` that it signed; by openssl."""
+    """Create a CA and a certificate for `elanus` with openssl."""
     if shutil.which("openssl") is None:
         pytest.skip("needs openssl")
     files = {part: folder / f"{name}-{part}.pem" for part in ("ca", "ca-key", "key", "request", "certificate")}
@@ -46,7 +46,7 @@ def certificates(folder: Path, name: str) -> Tls | None:
 
 
 @pytest.mark.slow
-def test_only_the_authority_s_own_get_in(tmp_path: Path) -> None:
+def test_only_certificates_from_the_ca_are_accepted(tmp_path: Path) -> None:
     ours, theirs = certificates(tmp_path, "ours"), certificates(tmp_path, "theirs")
 
     async def scenario(network: Loopback) -> None:

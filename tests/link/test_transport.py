@@ -1,4 +1,4 @@
-"""The transport between processes does what every transport must, and tells a lost call from one never delivered."""
+"""Conformance of the inter-process transport, which distinguishes a lost reply from an undelivered call."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_case_over_a_unix_socket(tmp_path: Path) -> None:
 
 
 class Wire:
-    """A TCP relay whose connections can be cut, or stopped with nobody told."""
+    """A TCP relay whose connections can be cut or silently stalled."""
 
     def __init__(self) -> None:
         self.writers: list[asyncio.StreamWriter] = []
@@ -111,7 +111,7 @@ class Wire:
 
 
 class Relayed:
-    """A network whose addresses lead through a wire."""
+    """A network whose connections pass through a `Wire`."""
 
     def __init__(self, network: Loopback, wire: Wire) -> None:
         self._network = network
@@ -140,7 +140,7 @@ def test_a_cut_connection_is_an_unknown_outcome() -> None:
 
 
 @pytest.mark.slow
-def test_a_silent_peer_is_given_up_by_keep_alive() -> None:
+def test_keep_alive_detects_silent_peer() -> None:
     async def scenario(network: Loopback) -> None:
         wire = Wire()
         started = time.monotonic()
@@ -151,7 +151,7 @@ def test_a_silent_peer_is_given_up_by_keep_alive() -> None:
 
 
 @pytest.mark.slow
-def test_a_stopped_process_is_given_up_and_its_successor_is_not_mistaken_for_it() -> None:
+def test_paused_process_times_out_and_successor_is_not_mistaken_for_it() -> None:
     async def scenario(network: Loopback) -> None:
         port = free_port()
         first = await serve_apart(port)
@@ -184,7 +184,7 @@ class Apart:
 
 
 async def serve_apart(port: int) -> Apart:
-    """Start a member on this port and learn its address."""
+    """Start a member on this port and read its address."""
     return await asyncio.to_thread(_serve_apart, port)
 
 
@@ -205,7 +205,7 @@ def free_port() -> int:
         return int(sock.getsockname()[1])
 
 
-def test_a_read_ends_when_its_caller_gives_up() -> None:
+def test_read_is_cancelled_with_its_caller() -> None:
     async def scenario(network: Loopback) -> None:
         desk, member = Desk(), network.join()
         postman = network.join().connect(await member.serve({Postman: desk}), Postman)
@@ -219,7 +219,7 @@ def test_a_read_ends_when_its_caller_gives_up() -> None:
     play(scenario)
 
 
-def test_a_call_that_takes_too_long_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_call_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(network: Loopback) -> None:
         network.link = replace(network.link, keep_alive_s=0.05)
         desk, member = Desk(), network.join()
@@ -234,7 +234,7 @@ def test_a_call_that_takes_too_long_is_given_up(monkeypatch: pytest.MonkeyPatch)
 
 
 def older() -> type:
-    """`Postman` as it was before it had most of its calls."""
+    """Return an older version of `Postman` that lacks most of its methods."""
 
     class Postman(Protocol):
         async def add(self, one: int, other: int = 1) -> int: ...
@@ -242,7 +242,7 @@ def older() -> type:
     return Postman
 
 
-def test_a_call_that_a_peer_does_not_know_yet_was_not_delivered() -> None:
+def test_method_unknown_to_peer_raises_not_offered() -> None:
     async def scenario(network: Loopback) -> None:
         desk, member = Desk(), network.join()
         postman = network.join().connect(await member.serve({older(): desk}), Postman)
@@ -253,7 +253,7 @@ def test_a_call_that_a_peer_does_not_know_yet_was_not_delivered() -> None:
     play(scenario)
 
 
-def test_another_cluster_is_told_apart() -> None:
+def test_peer_of_another_cluster_is_rejected() -> None:
     async def scenario(network: Loopback) -> None:
         member = network.join()
         address = await member.serve({Postman: Desk()})
@@ -267,13 +267,13 @@ def test_another_cluster_is_told_apart() -> None:
 
 
 class Broken(Desk):
-    """Fails in ways that no contract foresees."""
+    """A role that raises errors outside its contract."""
 
     async def add(self, one: int, other: int = 1) -> int:
         raise InvariantError("this cannot be") if one else ZeroDivisionError
 
 
-def test_unforeseen_failures_are_reported_here_and_unknown_there() -> None:
+def test_unexpected_error_is_logged_by_server_and_unknown_outcome_for_client() -> None:
     async def scenario(network: Loopback) -> None:
         member = network.join()
         postman = network.join().connect(await member.serve({Postman: Broken()}), Postman)
@@ -286,7 +286,7 @@ def test_unforeseen_failures_are_reported_here_and_unknown_there() -> None:
     play(scenario)
 
 
-def test_why_a_peer_is_not_the_one_that_was_meant() -> None:
+def test_handshake_mismatch_reasons() -> None:
     hello = Hello(format=FORMAT, cluster_id="c", token="t")
     assert "release" in mismatch(hello, "c", "t")
     assert "another process" in mismatch(hello, "c", "u")

@@ -1,4 +1,4 @@
-"""etcd servers of the tests of this folder."""
+"""etcd fixtures for the tests in this directory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.services import Service, start_etcd
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    """One for all tests of a module, which take a prefix each."""
+    """An etcd shared by a module's tests, each of which uses its own prefix."""
     service = start_etcd(tmp_path_factory.mktemp("etcd"))
     yield service
     service.kill()
@@ -20,7 +20,7 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
 
 @pytest.fixture
 def own_etcd(tmp_path: Path) -> Iterator[Service]:
-    """One for this test alone, which takes little time to check a password."""
+    """A private etcd with fast password hashing."""
     service = start_etcd(tmp_path, "--bcrypt-cost", "4")
     yield service
     service.kill()

@@ -1,4 +1,4 @@
-"""A process that commits numbers to a store until it is killed, and prints each one after its commit was answered."""
+"""A process that commits numbers until it is killed, and prints each one after its commit returns."""
 
 from __future__ import annotations
 

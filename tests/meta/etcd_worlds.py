@@ -1,4 +1,4 @@
-"""A store on a real etcd, for the tests of this folder."""
+"""Helpers for running a meta store on a real etcd."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.meta.etcd_client import Options
 from tests.support.services import Service
 
 SECOND_S = 0.2
-"""etcd's shortest lease is 2 s: ten seconds of the cases."""
+"""One second of the conformance cases; their ten-second lease becomes etcd's minimum of 2 s."""
 
 prefixes = (f"test-{number}" for number in itertools.count())
 
@@ -36,7 +36,7 @@ class Harness:
 
 
 def play(options: Options, scenario: Callable[[Harness], Awaitable[None]]) -> None:
-    """Run the scenario on a store; tasks that die fail it."""
+    """Run the scenario on a store, failing if any task dies."""
 
     async def main() -> None:
         failures: list[str] = []
@@ -54,12 +54,12 @@ def play(options: Options, scenario: Callable[[Harness], Awaitable[None]]) -> No
 
 
 def fresh(service: Service) -> Options:
-    """A prefix that nobody has used."""
+    """Return options with an unused prefix."""
     return Options(endpoints=(f"127.0.0.1:{service.port}",), prefix=next(prefixes))
 
 
 def etcdctl(service: Service, *words: str) -> None:
-    """etcd's own client, for what ours does not do."""
+    """Run `etcdctl`, for operations that our client lacks."""
     program = shutil.which("etcdctl")
     if program is None:
         pytest.skip("needs etcdctl: apt-get install etcd-client")

@@ -29,7 +29,7 @@ class Harness:
 
 
 def play(kind: str, folder: Path, scenario: Callable[[Harness], Awaitable[None]]) -> None:
-    """Run the scenario on a fresh store of that kind; tasks that die fail it."""
+    """Run the scenario on a fresh store of this kind, failing if any task dies."""
 
     async def main() -> None:
         failures: list[str] = []

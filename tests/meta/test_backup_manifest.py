@@ -13,7 +13,7 @@ TOKENS = st.text("0123456789abcdef", min_size=8, max_size=32)
 
 
 @given(st.lists(MS, min_size=2, max_size=2, unique=True), TOKENS, TOKENS)
-def test_the_newest_backup_has_the_last_name(times_ms: list[int], one: str, other: str) -> None:
+def test_backup_names_sort_by_time(times_ms: list[int], one: str, other: str) -> None:
     older, newer = (Moment(timestamp=compose(at_ms, 0)) for at_ms in sorted(times_ms))
     assert backup_name(older, one) < backup_name(newer, other)
     assert parse_backup_key(backup_key(backup_name(newer, one))) == backup_name(newer, one)

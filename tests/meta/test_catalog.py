@@ -1,4 +1,4 @@
-"""Records, their bytes, and the transactions built of them."""
+"""Catalog records, their encoding, and the transactions built from them."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ RECORDS: list[CatalogRecord] = [
 
 
 @pytest.mark.parametrize("record", RECORDS, ids=lambda record: type(record).__name__)
-def test_records_come_back(record: CatalogRecord) -> None:
+def test_records_round_trip(record: CatalogRecord) -> None:
     data = encode(record)
     assert decode(type(record), data, "here") == record
     for bad in (b"", data[:-1], data + b"\x00", b"\xff" * 9):
@@ -143,11 +143,11 @@ def test_records_come_back(record: CatalogRecord) -> None:
     assert decode(type(record), wider, "here") == record
 
 
-def test_keys_are_apart() -> None:
+def test_record_keys_are_distinct() -> None:
     assert len({record.key for record in RECORDS}) == len(RECORDS)
 
 
-def test_a_collection_comes_and_changes_whole() -> None:
+def test_collection_is_created_and_changed_atomically() -> None:
     async def scenario(runtime: Runtime) -> None:
         meta, objects = open_memory(runtime), MemoryObjectStore()
         manifests = Manifests(runtime, meta, objects)
@@ -236,7 +236,7 @@ def test_bounds_and_removals() -> None:
     virtual_time.run(scenario)
 
 
-def test_snapshot_holds_the_catalog_without_leased_keys() -> None:
+def test_checkpoint_holds_the_catalog_without_leased_keys() -> None:
     async def scenario(runtime: Runtime) -> None:
         meta, objects = open_memory(runtime), MemoryObjectStore()
         lease = await meta.grant(5)

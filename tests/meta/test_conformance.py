@@ -1,4 +1,4 @@
-"""Every MetaStore of one process does what the port says."""
+"""Conformance of the in-process `MetaStore` implementations."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_leases_outlast_a_sleep_of_the_machine() -> None:
 
 
 class SlowJournal:
-    """Takes so long for each change."""
+    """A journal with a fixed delay per change."""
 
     pause_s = 0.0
 
@@ -91,7 +91,7 @@ class SlowJournal:
         pass
 
 
-def test_a_lease_ends_though_no_further_transaction_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_expires_even_when_transaction_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(runtime: Runtime) -> None:
         journal = SlowJournal()
         store = LocalMetaStore(runtime, State(), journal)

@@ -1,4 +1,4 @@
-"""What the store does with answers that a real etcd seldom gives."""
+"""How the store handles responses that a real etcd rarely sends."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from elanus.meta.store import Put
 
 
 class RefusingChannel:
-    """A member that grants leases, and answers everything else with these words; the last of them for ever."""
+    """A fake member that grants leases and fails other calls with these messages, repeating the last one."""
 
     def __init__(self, *words: str) -> None:
         self.words = list(words)
@@ -58,7 +58,7 @@ def play(channel: RefusingChannel, scenario: Callable[[etcd.EtcdMetaStore], Awai
     asyncio.run(main())
 
 
-def test_the_store_closes_though_etcd_is_too_busy_to_end_its_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_closes_when_etcd_is_too_busy_to_revoke_leases(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(etcd, "CLOSE_WITHIN_S", 0.0)
     channel = RefusingChannel("too many requests")
 
@@ -69,8 +69,8 @@ def test_the_store_closes_though_etcd_is_too_busy_to_end_its_leases(monkeypatch:
     assert channel.is_closed
 
 
-def test_a_put_is_in_doubt_where_its_user_may_no_longer_ask_what_became_of_it() -> None:
-    """The first attempt may have been executed; then the user's role is taken away."""
+def test_outcome_is_unknown_if_permission_to_check_it_is_lost() -> None:
+    """The first attempt may have been executed, and then the user's role is revoked."""
 
     async def scenario(store: etcd.EtcdMetaStore) -> None:
         with pytest.raises(OutcomeUnknownError):
@@ -79,8 +79,8 @@ def test_a_put_is_in_doubt_where_its_user_may_no_longer_ask_what_became_of_it() 
     play(RefusingChannel("request timed out", "permission denied"), scenario)
 
 
-def test_whoever_follows_keys_outlives_an_etcd_that_is_too_busy(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each node follows some, and ends with the error of that."""
+def test_following_keys_survives_overloaded_etcd(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every node follows some keys, and would exit if following failed."""
     monkeypatch.setattr(etcd, "READ_WITHIN_S", 0.0)
     monkeypatch.setattr("elanus.meta.follow.AGAIN_S", 0.0)
 

@@ -1,4 +1,4 @@
-"""The MetaStore on a real etcd does what the port says, also while etcd is stopped, paused, restarted or compacted."""
+"""`MetaStore` conformance on a real etcd, also while etcd is stopped, paused, restarted or compacted."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_history(etcd: Service, history: list[Step]) -> None:
     play(fresh(etcd), scenario)
 
 
-def test_prefixes_are_strangers(etcd: Service) -> None:
+def test_prefixes_are_isolated(etcd: Service) -> None:
     async def write(harness: Harness) -> None:
         await put(harness.store, "a", b"1")
 
@@ -57,15 +57,15 @@ def test_large_ranges_come_in_pages(etcd: Service) -> None:
     play(fresh(etcd), scenario)
 
 
-def test_it_starts_no_sooner_than_etcd(tmp_path: Path) -> None:
+def test_opening_fails_while_etcd_is_unreachable(tmp_path: Path) -> None:
     options = Options(endpoints=("127.0.0.1:1",), prefix="none")
     with pytest.raises(UnavailableError):
         play(options, lambda harness: asyncio.sleep(0))
 
 
-# --- trouble --------------------------------------------------------------------------------------------------------
+# --- outages ---
 async def count_up(store: EtcdMetaStore, told: list[tuple[str, str]], stop: asyncio.Event) -> None:
-    """Create numbered keys, each once, and note what the store said of each."""
+    """Create numbered keys, each once, and record each reported outcome."""
     number = 0
     while not stop.is_set():
         key = f"n/{number:05}"
@@ -87,7 +87,7 @@ async def follow(store: EtcdMetaStore, seen: list[str], after: int) -> None:
 
 
 @pytest.mark.parametrize("trouble", ["killed", "paused"])
-def test_answers_are_true_and_watches_whole_across_an_outage(own_etcd: Service, trouble: str) -> None:
+def test_outcomes_are_accurate_and_watches_complete_across_outage(own_etcd: Service, trouble: str) -> None:
     async def scenario(harness: Harness) -> None:
         store, seen, told = harness.store, list[str](), list[tuple[str, str]]()
         stop = asyncio.Event()
@@ -115,7 +115,7 @@ def test_answers_are_true_and_watches_whole_across_an_outage(own_etcd: Service, 
 
 
 def test_a_lost_reply_is_read_back(own_etcd: Service) -> None:
-    """etcd is paused with the request in its socket: it executes it later, once, and the caller learns the truth."""
+    """etcd is paused with the request in its socket, executes it once later, and the caller learns the outcome."""
 
     async def scenario(harness: Harness) -> None:
         store = harness.store
@@ -147,7 +147,7 @@ def test_a_cancelled_caller_leaves_a_receipt_that_the_next_one_corrects(etcd: Se
     play(fresh(etcd), scenario)
 
 
-def test_watching_goes_on_over_a_compaction_and_says_when_it_cannot(etcd: Service) -> None:
+def test_watch_survives_compaction_or_reports_the_gap(etcd: Service) -> None:
     async def scenario(harness: Harness) -> None:
         store = harness.store
         start = await put(store, "w/0")

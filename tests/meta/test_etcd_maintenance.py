@@ -1,4 +1,4 @@
-"""The upkeep of real etcds: old ones are refused, and a day's changes leave a small file."""
+"""etcd maintenance: unsafe versions are rejected, and compaction keeps the database small."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from tests.support.services import Service, start_etcd
 
 DAY_S = 86400
 SIZE_BYTES_MAX = 128 * MIB
-"""What docs/deployment.md promises, for little that lives."""
+"""The documented bound for a cluster with little live data."""
 
 
 def play(scenario: Callable[[Runtime], Coroutine[Any, Any, None]]) -> None:
@@ -57,20 +57,20 @@ def play(scenario: Callable[[Runtime], Coroutine[Any, Any, None]]) -> None:
 
 # --- versions -------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("version", ["3.4.21", "3.4.23", "3.5.5", "3.5.21", "3.6.0", "4.0.1", "3.5.5-alpha", "unknown"])
-def test_an_etcd_that_syncs_first_is_taken(version: str) -> None:
+def test_safe_etcd_versions_are_accepted(version: str) -> None:
     check_version(version)
 
 
 @pytest.mark.parametrize(
     ("version", "better"), [("3.5.4", "3.5.5"), ("3.5.0", "3.5.5"), ("3.4.20", "3.4.21"), ("3.3.25", "3.4.21")]
 )
-def test_one_that_does_not_is_refused_with_what_to_take(version: str, better: str) -> None:
+def test_unsafe_etcd_version_error_names_the_upgrade(version: str, better: str) -> None:
     with pytest.raises(UnsafeEtcdError, match=f"etcd {version} .* upgrade to {better} or later"):
         check_version(version)
 
 
 @pytest.mark.slow
-def test_a_user_whom_it_does_not_know_is_refused_for_good(own_etcd: Service) -> None:
+def test_invalid_credentials_are_a_permanent_error(own_etcd: Service) -> None:
     for words in (("user", "add", "root:secret"), ("user", "grant-role", "root", "root"), ("auth", "enable")):
         etcdctl(own_etcd, *words)
 
@@ -86,7 +86,7 @@ def status(revision: int, used_bytes: int = 0) -> EtcdStatus:
     return EtcdStatus("3.6.0", revision, used_bytes, used_bytes, 0, ())
 
 
-def test_history_is_kept_for_its_time_and_forgotten_then() -> None:
+def test_history_is_compacted_after_its_retention() -> None:
     history = History(300.0)
     due = [history.due(10.0 * step, status(1 + 100 * step)) for step in range(100)]
     assert due[:30] == [0] * 30, "nothing is known of the time before"
@@ -97,13 +97,13 @@ def test_history_is_kept_for_its_time_and_forgotten_then() -> None:
     assert all(later - earlier >= CHANGES_MIN for earlier, later in itertools.pairwise(compactions))
 
 
-def test_a_large_etcd_keeps_less() -> None:
+def test_large_etcd_keeps_less_history() -> None:
     history = History(300.0)
     due = [history.due(10.0 * step, status(1 + 1000 * step, HISTORY_BYTES_MAX + 1)) for step in range(10)]
     assert due[int(HURRIED_S / 10) + 1] == 1001
 
 
-def test_an_older_copy_of_the_data_begins_anew() -> None:
+def test_history_tracking_resets_when_revision_goes_back() -> None:
     history = History(10.0)
     assert [history.due(float(now_s), status(revision)) for now_s, revision in ((0, 5000), (10, 6000), (20, 10))] == [
         *(0, 5000, 0)
@@ -113,14 +113,14 @@ def test_an_older_copy_of_the_data_begins_anew() -> None:
 
 @pytest.fixture
 def quick_etcd(tmp_path: Path) -> Any:
-    """One that leaves syncing to the system."""
+    """Run an etcd without fsync."""
     service = start_etcd(tmp_path, "--unsafe-no-fsync")
     yield service
     service.kill()
 
 
 @pytest.mark.slow
-def test_what_is_compacted_is_gone_and_what_lives_stays(quick_etcd: Service) -> None:
+def test_compaction_removes_history_and_keeps_live_keys(quick_etcd: Service) -> None:
     async def scenario(runtime: Runtime) -> None:
         options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
         store = await open_etcd(runtime, options)
@@ -184,8 +184,9 @@ class Hastened:
 @pytest.mark.extended
 @pytest.mark.alone
 def test_a_day_of_changes_and_connections_leaves_a_small_etcd(quick_etcd: Service) -> None:
-    """As many bytes as a cluster writes in a day that flushes 2.6 times a second, in one change a second, and a process
-    that comes and goes every minute. All of it as fast as etcd takes it, while a clock hastens through the day."""
+    """Writes a day's bytes of a cluster that flushes 2.6 times a second, as one change a second, with a process joining
+    and leaving every minute. The clock is accelerated to etcd's speed.
+    """
     changes, value, keys, at_once = DAY_S, b"x" * 20 * KIB, 200, 16
     options = Options(endpoints=(f"127.0.0.1:{quick_etcd.port}",), prefix="p")
     sizes: list[int] = []

@@ -1,4 +1,4 @@
-"""What a store says of a transaction is what became of it, also where etcd's own answer is wrong, missing or stale."""
+"""The store reports each transaction's true outcome, even when etcd's response is wrong, missing or stale."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ pytestmark = pytest.mark.slow
 
 VALUE = b"x" * 16 * KIB
 SMALL = ("--quota-backend-bytes", str(8 * 1024 * KIB), "--unsafe-no-fsync")
-"""An etcd that is soon full."""
+"""Flags for an etcd with a small quota."""
 
 
 async def fill(store: EtcdMetaStore, who: str, told: dict[str, bool]) -> None:
-    """Create keys until etcd is full; notes of each whether it is stored, as the store says."""
+    """Create keys until etcd is full, recording whether the store reports each as stored."""
     for number in range(10_000):
         key = f"{who}/{number}"
         try:
@@ -37,8 +37,8 @@ async def fill(store: EtcdMetaStore, who: str, told: dict[str, bool]) -> None:
             return
 
 
-def test_a_full_disk_is_told_of_what_is_not_stored(tmp_path: Path) -> None:
-    """etcd refuses the first transaction over its quota, and those that are under way with it, after executing them."""
+def test_disk_full_is_reported_only_for_unstored_keys(tmp_path: Path) -> None:
+    """etcd executes and then rejects the first transaction over its quota, and those in flight with it."""
     service = start_etcd(tmp_path, *SMALL)
 
     async def scenario(harness: Harness) -> None:
@@ -54,8 +54,8 @@ def test_a_full_disk_is_told_of_what_is_not_stored(tmp_path: Path) -> None:
         service.kill()
 
 
-def test_a_refusal_says_nothing_of_an_attempt_before_it(tmp_path: Path) -> None:
-    """The reply to the first attempt is lost; before the second one, etcd is full and refuses it."""
+def test_rejected_retry_does_not_hide_successful_first_attempt(tmp_path: Path) -> None:
+    """The first attempt's reply is lost; then etcd fills up and rejects the retry."""
     service = start_etcd(tmp_path, *SMALL)
 
     async def scenario(harness: Harness) -> None:
@@ -80,9 +80,8 @@ def test_a_refusal_says_nothing_of_an_attempt_before_it(tmp_path: Path) -> None:
         service.kill()
 
 
-def test_a_member_alone_confirms_nothing(tmp_path: Path) -> None:
-    """It takes three seconds, here, to notice that the others are gone. All that time it answers from what it has, if
-    it is asked for no more."""
+def test_member_without_quorum_confirms_nothing(tmp_path: Path) -> None:
+    """The member takes three seconds to notice that the others are gone, and serves local reads until then."""
     members = start_etcd_members(tmp_path, 3, "--election-timeout", "3000", "--unsafe-no-fsync")
     *others, last = members
 
@@ -108,7 +107,7 @@ def test_a_member_alone_confirms_nothing(tmp_path: Path) -> None:
             member.kill()
 
 
-def test_deletes_without_a_reply_are_told_as_such(own_etcd: Service) -> None:
+def test_delete_without_reply_has_unknown_outcome(own_etcd: Service) -> None:
     async def scenario(harness: Harness) -> None:
         store = harness.store
         await put(store, "a")
@@ -121,7 +120,7 @@ def test_deletes_without_a_reply_are_told_as_such(own_etcd: Service) -> None:
 
 
 @pytest.mark.parametrize("variable", ["grpc_proxy", "https_proxy", "http_proxy"])
-def test_no_proxy_for_an_etcd_on_this_machine(etcd: Service, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+def test_local_etcd_bypasses_http_proxy(etcd: Service, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as proxy:
         monkeypatch.setenv(variable, "http://{}:{}".format(*proxy.getsockname()))
 

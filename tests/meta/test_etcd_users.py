@@ -1,4 +1,4 @@
-"""etcd with users: what a store of a user goes through when tokens end, and where there is nobody to ask for one."""
+"""etcd authentication: expired tokens, missing permissions and clusters without users."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def enable_users(service: Service) -> None:
     etcdctl(service, "auth", "enable")
 
 
-def test_only_the_user_with_the_password(own_etcd: Service) -> None:
+def test_valid_credentials_are_required(own_etcd: Service) -> None:
     enable_users(own_etcd)
 
     async def scenario(harness: Harness) -> None:
@@ -38,8 +38,8 @@ def test_only_the_user_with_the_password(own_etcd: Service) -> None:
 
 
 @pytest.mark.parametrize("what", ["watch", "lease", "write"])
-def test_each_verb_alone_outlives_the_tokens(own_etcd: Service, what: str) -> None:
-    """Tokens end with etcd's process. Whatever the store does first after that has to ask for a new one."""
+def test_each_operation_renews_an_expired_token(own_etcd: Service, what: str) -> None:
+    """Tokens expire when etcd restarts, so the store's first operation afterwards must fetch a new one."""
     enable_users(own_etcd)
 
     async def scenario(harness: Harness) -> None:
@@ -62,7 +62,7 @@ def test_each_verb_alone_outlives_the_tokens(own_etcd: Service, what: str) -> No
     play(as_user(own_etcd), scenario)
 
 
-def test_a_user_who_may_not_watch_is_told(own_etcd: Service) -> None:
+def test_missing_watch_permission_is_reported(own_etcd: Service) -> None:
     enable_users(own_etcd)
     etcdctl(own_etcd, "--user", "root:secret", "user", "add", "guest:word")
     etcdctl(own_etcd, "--user", "root:secret", "role", "add", "one")
@@ -76,7 +76,7 @@ def test_a_user_who_may_not_watch_is_told(own_etcd: Service) -> None:
     play(as_user(own_etcd, "guest", "word"), scenario)
 
 
-def test_a_user_where_etcd_has_none_yet(own_etcd: Service) -> None:
+def test_credentials_work_before_and_after_auth_is_enabled(own_etcd: Service) -> None:
     async def scenario(harness: Harness) -> None:
         store = harness.store
         await put(store, "before")

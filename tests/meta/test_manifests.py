@@ -1,4 +1,4 @@
-"""The manifest driver: lost races, guards, unknown outcomes, several shards at once."""
+"""Manifest commits: races, guards, unknown outcomes and multi-shard transactions."""
 
 from __future__ import annotations
 
@@ -54,8 +54,9 @@ def adding(segment_id: int) -> Edit:
 
 
 class UnsureStore(LocalMetaStore):
-    """Answers 'unknown' to the transactions that `script` names: 'landed', 'lost', or 'late' (lands just before the
-    next one); `meddle` runs after the answer was lost."""
+    """A store that reports 'unknown' for the transactions in `script`: 'landed', 'lost', or 'late' (commits just before
+    the next one). `meddle` runs after the reply is lost.
+    """
 
     def arm(self, script: Sequence[str], meddle: Callable[[], Awaitable[None]] | None = None) -> None:
         self.script = list(script)
@@ -160,8 +161,8 @@ def test_equal_edits_land_once() -> None:
     "script", [["landed"], ["lost"], ["late"], ["late", "late"], ["lost", "landed"], ["late", "lost"]]
 )
 @pytest.mark.parametrize("on_top", [0, 1, 3])
-def test_unknown_outcomes_are_learned(script: list[str], on_top: int) -> None:
-    """Whatever became of the transaction, and however many commits came on top of it, the edit is done exactly once."""
+def test_unknown_outcomes_are_resolved(script: list[str], on_top: int) -> None:
+    """The edit applies exactly once, whatever happened to the transaction and however many commits followed."""
 
     async def scenario(world: World) -> None:
         async def meddle() -> None:
@@ -178,8 +179,8 @@ def test_unknown_outcomes_are_learned(script: list[str], on_top: int) -> None:
     play(scenario)
 
 
-def test_unknown_then_fenced_tells_the_truth() -> None:
-    """A new term is written while the answer is lost: what landed before it is a success, the rest is fenced."""
+def test_unknown_outcome_is_resolved_after_fencing() -> None:
+    """A new term starts while the reply is lost: an earlier commit is a success, and anything else is fenced."""
 
     async def scenario(world: World) -> None:
         for number, (step, landed) in enumerate([("landed", True), ("lost", False), ("late", True)]):
@@ -199,9 +200,11 @@ def test_unknown_then_fenced_tells_the_truth() -> None:
     play(scenario)
 
 
-def test_what_lands_while_the_guards_are_read_counts() -> None:
-    """1 The answer is lost. 2 The guard is about to be read. 3 The transaction lands. 4 A new term is written. 5 The
-    guard is found broken: the pointers must be read after that, or a commit that stands is called fenced."""
+def test_commit_that_lands_while_guards_are_read_succeeds() -> None:
+    """The reply is lost; just before the guard is read, the transaction commits and a new term starts.
+
+    The pointers must be read after the failed guard, or a successful commit would be reported as fenced.
+    """
 
     async def scenario(world: World) -> None:
         async def land_and_depose() -> None:
@@ -245,7 +248,7 @@ def test_a_term_written_during_the_upload_fences() -> None:
     play(scenario)
 
 
-def test_a_shard_dropped_during_the_upload_refuses() -> None:
+def test_commit_is_rejected_if_shard_is_dropped_during_upload() -> None:
     async def scenario(world: World) -> None:
         async def drop() -> None:
             await run(world.meta, tombstone([stored(ShardPointer, item) for item in await world.meta.range("shard/")]))
@@ -256,7 +259,7 @@ def test_a_shard_dropped_during_the_upload_refuses() -> None:
     play(scenario)
 
 
-def test_deposed_owner_changes_nothing() -> None:
+def test_former_owner_cannot_commit() -> None:
     async def scenario(world: World) -> None:
         guard = owns((await world.channel()).owner)
         transaction, term = assign(await world.channel(), "p_0", owner=8)
@@ -269,7 +272,7 @@ def test_deposed_owner_changes_nothing() -> None:
     play(scenario)
 
 
-def test_replay_moves_with_a_commit_or_not_at_all() -> None:
+def test_replay_position_advances_atomically_with_commit() -> None:
     async def scenario(world: World) -> None:
         channel = await world.channel()
         also = advance_replay(channel, Position(1, 9), 0)
@@ -286,7 +289,7 @@ def test_replay_moves_with_a_commit_or_not_at_all() -> None:
     play(scenario)
 
 
-def test_several_shards_or_none() -> None:
+def test_multi_shard_commit_is_atomic() -> None:
     async def scenario(world: World) -> None:
         assert isinstance(await world.add(1, SHARDS), Committed)
         assert isinstance(await world.add(2, SHARDS[1:]), Committed)
@@ -333,7 +336,7 @@ def test_damaged_manifest_is_named() -> None:
 
 
 @pytest.mark.parametrize("field", ["flushed_through", "timestamp_max", "term"])
-def test_no_edit_goes_back(field: str) -> None:
+def test_edits_cannot_move_watermarks_backwards(field: str) -> None:
     async def scenario(world: World) -> None:
         high = {"flushed_through": Position(3, 3), "timestamp_max": 9, "term": 2}
         low = {"flushed_through": Position(3, 2), "timestamp_max": 8, "term": 1}

@@ -1,4 +1,4 @@
-"""What only the sqlite store promises: kill -9, damage, a full disk, one owner, quick opening."""
+"""Guarantees specific to the SQLite store: kill -9, corruption, disk full, exclusive ownership and fast opening."""
 
 from __future__ import annotations
 
@@ -52,15 +52,14 @@ async def read(runtime: Runtime, path: Path) -> list[Item]:
     return items
 
 
-# --- its end --------------------------------------------------------------------------------------------------------
-def test_a_close_waits_for_the_write_that_nobody_waits_for_any_more(tmp_path: Path) -> None:
-    """A stopped server's tasks are cancelled, and the thread that commits for one goes on: sqlite's connection must
-    not be closed under it."""
+# --- closing ---
+def test_close_waits_for_write_of_cancelled_caller(tmp_path: Path) -> None:
+    """A cancelled task's commit continues on its thread, so the connection must not be closed under it."""
     begun, released = threading.Event(), threading.Event()
 
     async def scenario(runtime: Runtime) -> None:
         store = await open_sqlite(runtime, str(tmp_path / "meta.db"))
-        # All disk threads have started, so that the close finds one that is free.
+        # Start all disk threads, so that the close finds a free one.
         await asyncio.gather(*(runtime.compute.run_io(time.sleep, 0.05) for _ in range(DISK_THREADS)))
         journal = cast("Any", store)._journal
         commit = journal._commit
@@ -88,7 +87,7 @@ def test_a_close_waits_for_the_write_that_nobody_waits_for_any_more(tmp_path: Pa
 
 # --- power ----------------------------------------------------------------------------------------------------------
 def kill_after(path: Path, first: int, count: int) -> int:
-    """Let a process commit at least `count` numbers, kill it, and give the last number it has been answered."""
+    """Let a process commit at least `count` numbers, kill it, and return the last acknowledged one."""
     writer = subprocess.Popen([sys.executable, str(WRITER), str(path), str(first)], stdout=subprocess.PIPE, text=True)
     assert writer.stdout is not None
     for _ in range(count):
@@ -102,7 +101,7 @@ def kill_after(path: Path, first: int, count: int) -> int:
 
 
 @pytest.mark.slow
-def test_kill_loses_no_answered_commit(tmp_path: Path) -> None:
+def test_kill_loses_no_acknowledged_commit(tmp_path: Path) -> None:
     path = tmp_path / "meta.db"
     first = 0
     revision = 0
@@ -130,7 +129,7 @@ def test_leases_end_with_the_process(tmp_path: Path) -> None:
         lease = await harness.store.grant(100)
         await harness.store.transact((), (Put("kept", b""), Put("was", b"")))
         await harness.store.transact((), (Put("held", b"", lease), Put("was", b"", lease)))
-        # As a crash would: nothing is closed before the copy is taken.
+        # Copy without closing, as a crash would leave it.
         shutil.copytree(tmp_path, copy, ignore=shutil.ignore_patterns("copy"))
         revisions.append((await harness.store.snapshot("")).revision)
 
@@ -149,7 +148,7 @@ def test_leases_end_with_the_process(tmp_path: Path) -> None:
 
 
 def test_commits_are_synced(tmp_path: Path) -> None:
-    """No test can cut the power of this machine, so at least the settings that hold what it promises are looked at."""
+    """A test cannot cut the power, so this checks the pragmas that durability depends on."""
 
     async def look(harness: Harness) -> None:
         connection = vars(vars(harness.store)["_journal"])["_connection"]
@@ -167,7 +166,7 @@ def test_commits_are_synced(tmp_path: Path) -> None:
 # --- damage ---------------------------------------------------------------------------------------------------------
 @contextmanager
 def filled(*, crashed: bool) -> Iterator[tuple[Path, list[Item]]]:
-    """A store of some pages, as left by a close or a crash."""
+    """Yield a store of several pages, as left by a close or a crash."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         kept: list[Item] = []
@@ -185,7 +184,7 @@ def filled(*, crashed: bool) -> Iterator[tuple[Path, list[Item]]]:
 
 
 async def read_or_named(runtime: Runtime, path: Path, kind: type[ElanusError]) -> list[Item] | None:
-    """What is in the store; None where it is refused in that way, with its name."""
+    """Return the store's items, or None if opening fails with a `kind` error that names the file."""
     try:
         return await read(runtime, path)
     except kind as error:
@@ -195,7 +194,7 @@ async def read_or_named(runtime: Runtime, path: Path, kind: type[ElanusError]) -
 
 @settings(max_examples=60, deadline=None)
 @given(place=st.floats(0, 1, exclude_max=True), bit=st.integers(0, 7))
-def test_a_flipped_bit_is_found_or_harmless(place: float, bit: int) -> None:
+def test_flipped_bit_is_detected_or_harmless(place: float, bit: int) -> None:
     with filled_once() as (path, kept):
         damage(path, int(place * path.stat().st_size), bit)
         found = run(lambda runtime: read_or_named(runtime, path, ElanusError))
@@ -204,7 +203,7 @@ def test_a_flipped_bit_is_found_or_harmless(place: float, bit: int) -> None:
 
 @settings(max_examples=20, deadline=None)
 @given(place=st.floats(0, 1, exclude_min=True, exclude_max=True))
-def test_a_cut_is_found_or_harmless(place: float) -> None:
+def test_truncation_is_detected_or_harmless(place: float) -> None:
     with filled_once() as (path, kept):
         path.write_bytes(path.read_bytes()[: max(1, int(place * path.stat().st_size))])
         found = run(lambda runtime: read_or_named(runtime, path, CorruptedError))
@@ -214,7 +213,7 @@ def test_a_cut_is_found_or_harmless(place: float) -> None:
 @settings(max_examples=40, deadline=None)
 @given(place=st.floats(0, 1, exclude_max=True), bit=st.integers(0, 7))
 def test_a_flipped_bit_in_the_journal_never_drops_older_commits(place: float, bit: int) -> None:
-    """At most the very last commit may go: that one cannot be told from one torn by a crash."""
+    """Only the last commit may be lost, because damage to it is indistinguishable from a torn write."""
     with filled_once(crashed=True) as (path, kept):
         journal = path.with_name("meta.db-wal")
         damage(journal, int(place * journal.stat().st_size), bit)
@@ -229,7 +228,7 @@ _filled: dict[bool, tuple[dict[str, bytes], list[Item]]] = {}
 
 @contextmanager
 def filled_once(*, crashed: bool = False) -> Iterator[tuple[Path, list[Item]]]:
-    """A fresh copy of `filled`, which is made once."""
+    """Yield a fresh copy of the cached `filled` store."""
     if crashed not in _filled:
         with filled(crashed=crashed) as (path, kept):
             _filled[crashed] = ({file.name: file.read_bytes() for file in path.parent.glob("meta.db*")}, kept)
@@ -263,7 +262,7 @@ def damage(path: Path, offset: int, bit: int) -> None:
         "PRAGMA user_version = 9",
     ],
 )
-def test_changed_content_is_found(statement: str) -> None:
+def test_modified_content_is_detected(statement: str) -> None:
     with filled_once() as (path, _):
         connection = sqlite3.connect(path)
         with connection:
@@ -289,8 +288,8 @@ def test_foreign_files_are_refused(tmp_path: Path, content: bytes) -> None:
     run(look)
 
 
-# --- room, owner, speed ---------------------------------------------------------------------------------------------
-def test_a_full_store_does_nothing_and_lives(tmp_path: Path) -> None:
+# --- capacity, ownership, speed ---
+def test_full_store_rejects_writes_and_stays_usable(tmp_path: Path) -> None:
     async def fill(runtime: Runtime) -> None:
         store = await open_sqlite(runtime, str(tmp_path / "meta.db"), bytes_max=256 * 1024)
         count = 0
@@ -309,7 +308,7 @@ def test_a_full_store_does_nothing_and_lives(tmp_path: Path) -> None:
     run(fill)
 
 
-def test_one_owner(tmp_path: Path) -> None:
+def test_store_cannot_be_opened_twice(tmp_path: Path) -> None:
     async def twice(runtime: Runtime) -> None:
         path = str(tmp_path / "deep" / "er" / "meta.db")
         store = await open_sqlite(runtime, path)
@@ -322,7 +321,7 @@ def test_one_owner(tmp_path: Path) -> None:
 
 
 class FailingJournal:
-    """A journal whose next write fails as told."""
+    """A journal whose next write raises a given error."""
 
     def __init__(self) -> None:
         self.error: BaseException | None = None
@@ -338,7 +337,7 @@ class FailingJournal:
         pass
 
 
-def test_after_a_failed_write_nothing_is_trusted() -> None:
+def test_store_is_unusable_after_failed_write() -> None:
     async def scenario(runtime: Runtime) -> None:
         journal = FailingJournal()
         store = LocalMetaStore(runtime, State(), journal)

@@ -1,4 +1,4 @@
-"""The history of a local store: bounded in revisions and bytes, and honest about what it forgot."""
+"""A local store's history is bounded in revisions and bytes, and reports what it has compacted."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_history_is_bounded_by_bytes() -> None:
     assert len(state.changes_after(state.floor, 1000)) == count - state.floor
 
 
-def test_a_reader_that_falls_behind_is_told() -> None:
+def test_lagging_watcher_gets_compacted_error() -> None:
     async def scenario(runtime: Runtime) -> None:
         store = open_memory(runtime)
         await store.transact((), (Put("a", b""),))

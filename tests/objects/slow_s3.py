@@ -1,7 +1,7 @@
-"""A tiny S3 in this process, behind a link that is slow, shared and cut: what a bucket looks like from far away.
+"""A minimal in-process S3 server behind a slow, shared and unreliable link.
 
-It keeps objects in memory and knows what the product asks for: conditional puts, ranges, lists, uploads in parts and
-copies of them. A name is taken once, atomically. Only the link is bad, and only as `SlowS3.limit` says.
+It keeps objects in memory and supports what Elanus uses: atomic conditional puts, ranges, lists, multipart uploads and
+part copies. Only the link is faulty, as configured by `SlowS3.limit`.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ BUCKET = "far"
 
 
 class Cut(Exception):
-    """The connection ends here."""
+    """Raised to drop the connection."""
 
 
 class SlowS3(ThreadingHTTPServer):
-    """The server and its link. Counters tell what came by."""
+    """The server and its link, with traffic counters."""
 
     daemon_threads = True
     request_queue_size = 128
@@ -41,23 +41,23 @@ class SlowS3(ThreadingHTTPServer):
         self.numbers = itertools.count(1)
         self.lock = threading.Lock()
         self.overwrites = False
-        """Whether uploads in parts ignore that a name is taken, as those of some gateways do."""
+        """Whether multipart uploads overwrite existing keys, as on some gateways."""
         self.on_cut: Callable[[], None] = lambda: None
         self.requests: list[str] = []
         self.sent_bytes = 0
         self.limit()
 
     def limit(self, *, bytes_per_s: float = 0.0, cut_bytes: int = 0, cuts: int = 1 << 30, silent: bool = False) -> None:
-        """From now on all connections together carry so many bytes a second, and each is cut after so many of a body,
-        either way, until there were so many `cuts`. `silent`: it takes requests and answers nothing. Zero: as many as
-        there are."""
+        """Limit all connections together to `bytes_per_s`, and cut each after `cut_bytes` of a body in either
+        direction, up to `cuts` times. Zero means no limit. With `silent`, requests get no response.
+        """
         self.bytes_per_s, self.cut_bytes, self.cuts, self.silent = bytes_per_s, cut_bytes, cuts, silent
         self._free_at_s = 0.0
         self.requests.clear()
         self.sent_bytes = 0
 
     def carry(self, size: int, carried: int) -> None:
-        """Wait for this piece's turn on the link; `carried` bytes of the same body went before."""
+        """Wait for this chunk's turn on the link; `carried` bytes of the same body were already sent."""
         if self.cut_bytes and self.cuts and carried + size > self.cut_bytes:
             self.cuts -= 1
             self.on_cut()
@@ -69,7 +69,7 @@ class SlowS3(ThreadingHTTPServer):
 
     @property
     def location(self) -> Location:
-        """How the product reaches it."""
+        """The location that Elanus connects to."""
         options = {"endpoint": f"http://127.0.0.1:{self.server_port}", "region": "us-east-1"}
         options |= {"access_key_id": "a", "secret_access_key": "b"}
         return Location(scheme="s3", bucket=BUCKET, prefix="p", options={**options, "client": {"allow_http": True}})
@@ -80,7 +80,7 @@ class _Handler(BaseHTTPRequestHandler):
     server: SlowS3
 
     def log_message(self, *_: object) -> None:
-        """Say nothing."""
+        """Suppress request logging."""
 
     def handle_one_request(self) -> None:
         try:
@@ -120,7 +120,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.server.sent_bytes += len(piece)
 
     def _take(self, key: str, content: bytes, *, overwrites: bool = False) -> None:
-        """Store it, if that is allowed."""
+        """Store the object unless a precondition forbids it."""
         with self.server.lock:
             free = self.headers.get("If-None-Match") != "*" or overwrites or key not in self.server.objects
             if free:
@@ -205,7 +205,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def slow_s3() -> Iterator[SlowS3]:
-    """The server, for as long as the block lasts."""
+    """Run the server for the duration of the block."""
     server = SlowS3()
     thread = threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True)
     thread.start()

@@ -19,7 +19,7 @@ SHARES = st.sampled_from([0.0, 0.02, 0.2, 0.6, 0.99, 1.0])
 
 
 def integers(rows: int, dimension: int, seed: int) -> npt.NDArray[np.float32]:
-    """Small whole numbers: full of ties, and L2 and IP of them are exact in float32."""
+    """Return small integers, which tie often and whose L2 and IP are exact in float32."""
     return np.random.default_rng(seed).integers(-2, 3, (rows, dimension)).astype(np.float32)
 
 
@@ -33,7 +33,7 @@ def integers(rows: int, dimension: int, seed: int) -> npt.NDArray[np.float32]:
     share=SHARES,
     seed=st.integers(0, 1000),
 )
-def test_same_rows_as_the_twin(
+def test_rows_match_reference(
     rows: int, dimension: int, query_count: int, k: int, metric: Metric, share: float, seed: int
 ) -> None:
     vectors, queries = integers(rows, dimension, seed), integers(query_count, dimension, seed + 1)
@@ -106,7 +106,7 @@ def test_cosine_of_zero_tiny_and_huge_vectors() -> None:
     np.testing.assert_allclose(np.linalg.norm(normalised(vectors), axis=1), [0, 1, 1, 1, 1], rtol=1e-6)
 
 
-def test_known_squares_are_used_and_scores_agree() -> None:
+def test_precomputed_norms_give_the_same_scores() -> None:
     random = np.random.default_rng(2)
     vectors, query = random.normal(size=(50, 8)).astype(np.float32), random.normal(size=8).astype(np.float32)
     squares = np.einsum("ij,ij->i", vectors, vectors)
@@ -147,7 +147,7 @@ def narrowed(values: np.ndarray, kind: str) -> np.ndarray:
     st.integers(0, 2**32 - 1),
     st.sampled_from([0.0, 0.05, 0.6, 1.0]),
 )
-def test_narrow_columns_answer_as_their_widened_copies_do(
+def test_narrow_types_match_their_float32_copies(
     kind: str, metric: Metric, query_count: int, seed: int, share: float
 ) -> None:
     chance = np.random.default_rng(seed)
@@ -165,7 +165,7 @@ def test_narrow_columns_answer_as_their_widened_copies_do(
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 1000), st.sampled_from([1, 40, 900]), st.sampled_from([Metric.L2, Metric.IP]), st.integers(0, 99))
-def test_many_rows_stand_in_the_order_of_few(count: int, k: int, metric: Metric, seed: int) -> None:
+def test_large_top_k_has_the_same_order_as_small(count: int, k: int, metric: Metric, seed: int) -> None:
     chance = np.random.default_rng(seed)
     scores = chance.choice(np.array([-2.5, -1, -0.0, 0.0, 1e-30, 3, np.inf, -np.inf], np.float32), count)
     rows = chance.permutation(5 * count)[:count]
@@ -176,7 +176,7 @@ def test_many_rows_stand_in_the_order_of_few(count: int, k: int, metric: Metric,
     assert (found.rows[0, len(order) :] == -1).all()
 
 
-def test_what_is_no_number_comes_last_whatever_its_sign() -> None:
+def test_nan_sorts_last_regardless_of_sign() -> None:
     scores = np.arange(600, dtype=np.float32)
     scores[[3, 7]] = np.nan, -np.float32(np.nan)
     for metric in (Metric.L2, Metric.IP):

@@ -1,4 +1,4 @@
-"""Exact search by way of byte codes: the rows and the bits of scores that a search of the vectors gives."""
+"""Exact search with an SQ8 prefilter returns the same rows and bit-identical scores as a plain scan."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ METRICS = st.sampled_from([Metric.L2, Metric.IP, Metric.COSINE])
 
 
 def made(seed: int, rows: int, dimension: int, offset: float = 0.0) -> Floats:
-    """Rows in clusters, some of them the same."""
+    """Return clustered vectors, some of them duplicates."""
     chance = np.random.default_rng(seed)
     centres = chance.normal(size=(7, dimension))
     vectors = centres[chance.integers(0, 7, rows)] + 0.3 * chance.normal(size=(rows, dimension)) + offset
@@ -41,7 +41,7 @@ def made(seed: int, rows: int, dimension: int, offset: float = 0.0) -> Floats:
     k=st.sampled_from([1, 5, 29]),
     seed=st.integers(0, 1000),
 )
-def test_codes_find_what_the_vectors_do(
+def test_sq8_prefilter_matches_plain_scan(
     metric: Metric, dimension: int, offset: float, far: float, share: float, k: int, seed: int
 ) -> None:
     vectors = made(seed, 400, dimension, offset)
@@ -56,17 +56,17 @@ def test_codes_find_what_the_vectors_do(
     assert found.scores.tobytes() == wanted.scores.tobytes()
 
 
-def test_few_rows_are_scored_from_their_vectors() -> None:
+def test_few_rows_are_rescored() -> None:
     vectors = normalised(made(3, 4000, 64))
     storage = scalar_codes(vectors, faiss_metric(Metric.COSINE), "BYTE")
     for metric in (Metric.L2, Metric.COSINE):
         likely = ByteCodes.of(storage, storage).likely(vectors[7], 100, metric, None)
-        assert 100 <= len(likely) < 1600  # of which 800 are the same
+        assert 100 <= len(likely) < 1600  # 800 of these are duplicates
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_distance", [True, False])
-def test_the_kernel_is_its_twin(is_distance: bool) -> None:
+def test_kernel_matches_numpy_fallback(is_distance: bool) -> None:
     pytest.importorskip("numba", reason="numba is not installed: kernels run as their NumPy twins")
     chance = np.random.default_rng(2)
     codes = chance.integers(0, 256, (500, 37), np.uint8)
@@ -78,8 +78,8 @@ def test_the_kernel_is_its_twin(is_distance: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("metric", [Metric.L2, Metric.IP, Metric.COSINE])
-def test_a_graph_over_bytes_lends_its_codes(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
-    """To searches for the very best rows, and to those for so many that a walk takes longer."""
+def test_hnsw_sq8_storage_is_reused_for_scans(metric: Metric, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It serves exact searches, and searches with a k so large that the graph would be slower."""
     pytest.importorskip("numba", reason="numba is not installed: codes are not looked through")
     vectors = made(4, 3000, 96) + made(5, 3000, 96)[::-1]
     built = ResolvedIndex("HNSW", metric, {"M": 8, "efConstruction": 20}, True)

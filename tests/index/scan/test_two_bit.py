@@ -1,4 +1,4 @@
-"""Codes of two bits: the rows they leave over hold the k best, nearly always, or they say that they cannot tell."""
+"""Two-bit quantization: the candidates almost always contain the top k, or the prefilter declines."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def values_of(kind: str, count: int, dimension: int, seed: int) -> Floats:
 
 
 def found_share(codes: CoarseCodes, vectors: Vectors, queries: Floats, k: int) -> float:
-    """Of the k best rows, as a mean over the queries that the codes answer; equal scores count as found."""
+    """Return the mean recall at k over the queries that the prefilter accepts; tied scores count as found."""
     shares = []
     for query in queries:
         found = codes.candidates(query[None], k)
@@ -68,7 +68,7 @@ def found_share(codes: CoarseCodes, vectors: Vectors, queries: Floats, k: int) -
     scale=st.sampled_from([1.0, 1e-6, 1e6]),
     seed=st.integers(0, 1 << 30),
 )
-def test_whatever_the_vectors_candidates_are_rows_and_each_once(
+def test_candidates_are_valid_and_unique_for_any_vectors(
     metric: Metric, kind: str, asked: str, count: int, dimension: int, k: int, scale: float, seed: int
 ) -> None:
     vectors = Vectors(np.float32(scale) * values_of(kind, count, dimension, seed))
@@ -94,7 +94,7 @@ def test_the_best_are_among_the_candidates(metric: Metric, kind: str) -> None:
 
 
 @pytest.mark.parametrize("metric", METRICS)
-def test_queries_unlike_the_data_find_most(metric: Metric) -> None:
+def test_out_of_distribution_queries_keep_most_recall(metric: Metric) -> None:
     for kind in ("normal", "clustered", "sparse", "skewed"):
         vectors = Vectors(values_of(kind, 6000, 100, 1))
         codes = CoarseCodes(vectors, metric)
@@ -128,7 +128,7 @@ def test_codes_are_extended_over_later_rows(metric: Metric, first_count: int, co
 
 @pytest.mark.parametrize("metric", METRICS)
 @pytest.mark.parametrize("later", ["far", "skewed", "one is long", "equal"])
-def test_where_later_rows_are_unlike_the_first_codes_find_them_or_say_no(later: str, metric: Metric) -> None:
+def test_drifted_rows_are_found_or_extension_is_declined(later: str, metric: Metric) -> None:
     values = np.concatenate((values_of("clustered", 5000, 100, 1), values_of(later, 2000, 100, 2)))
     codes = CoarseCodes(Vectors(values[:5000]), metric).extended(Vectors(values))
     for asked in ("clustered", later) if codes is not None else ():
@@ -150,8 +150,8 @@ def test_hardly_any_query_scans_the_codes_twice(k: int, monkeypatch: pytest.Monk
     assert scans[0] <= 1.02 * QUERIES
 
 
-def test_where_two_bits_tell_nothing_the_cost_says_so() -> None:
-    """All that differs is far beneath the width of a range."""
+def test_cost_is_infinite_when_two_bits_cannot_discriminate() -> None:
+    """All differences are far smaller than a quantization bucket."""
     values = np.ones((20_000, 32), np.float32)
     values[:10] = 1000
     values[10:] += 1e-3 * values_of("normal", 19_990, 32, 1)
@@ -160,7 +160,7 @@ def test_where_two_bits_tell_nothing_the_cost_says_so() -> None:
     assert codes.candidates(values[50:51], 10) is None
 
 
-def test_columns_of_other_kinds_have_codes_too() -> None:
+def test_float16_and_int8_columns_can_be_quantized() -> None:
     for dtype in (np.float16, np.int8):
         vectors = Vectors(values_of("whole", 3000, 40, 3).astype(dtype))
         for metric in METRICS:
@@ -168,7 +168,7 @@ def test_columns_of_other_kinds_have_codes_too() -> None:
             assert found_share(codes, vectors, values_of("whole", QUERIES, 40, 4), 10) >= 0.95
 
 
-def test_vectors_at_the_ends_of_float32_have_none_and_short_ones_neither() -> None:
+def test_extreme_or_short_vectors_are_not_quantized() -> None:
     for scale in (0.0, 1e-20, 1e20):
         assert not can_be_coarse(Vectors(np.full((10, 32), scale, np.float32)), Metric.L2)
     assert can_be_coarse(Vectors(np.ones((10, 32), np.float32)), Metric.L2)

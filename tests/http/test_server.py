@@ -1,4 +1,4 @@
-"""Listening: Unix sockets, shared ports, ages."""
+"""Listening: Unix sockets, shared ports and maximum connection age."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_unix_sockets(tmp_path: Path) -> None:
             assert channel.unary_unary(ECHO)(b"hello", timeout=5) == b"hello"
 
 
-def test_a_port_is_shared_only_by_those_who_say_so() -> None:
+def test_port_sharing_is_opt_in() -> None:
     with serving(shares_port=True) as first:
         port = first.run(first.server.listen("127.0.0.1", first.port, shares_port=True))
         assert port == first.port
@@ -27,7 +27,7 @@ def test_a_port_is_shared_only_by_those_who_say_so() -> None:
             first.run(first.server.listen("127.0.0.1", first.port))
 
 
-def test_connections_of_some_age_are_asked_to_end() -> None:
+def test_connections_are_closed_at_maximum_age() -> None:
     with serving() as served:
         served.loop.call_soon_threadsafe(served.server.limit_age, 0.2, lambda: 0.5)
         with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
@@ -38,7 +38,7 @@ def test_connections_of_some_age_are_asked_to_end() -> None:
             assert echo(b"2", timeout=5) == b"2"
 
 
-def test_a_connection_that_has_gone_is_not_kept_until_its_age() -> None:
+def test_closed_connection_is_not_retained_by_age_timer() -> None:
     with serving() as served:
         served.loop.call_soon_threadsafe(served.server.limit_age, 0.2, lambda: 3600.0)
         with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:

@@ -1,4 +1,4 @@
-"""The disk cache in front of a remote store: the port's promises, its limits, and that it may be wiped or damaged."""
+"""The disk cache in front of a remote store: conformance, size limits, and recovery from wiped or damaged files."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NO_MEMORY = CacheLimits(disk_bytes_max=100_000, memory_bytes_max=0, memory_objec
 
 
 class Counting(MemoryObjectStore):
-    """A remote store that counts what is read."""
+    """A remote store that counts reads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -72,7 +72,7 @@ def copies(folder: Path) -> list[Path]:
     return sorted((folder / "cache").glob("*"))
 
 
-def test_an_object_is_fetched_once_however_many_ask(tmp_path: Path) -> None:
+def test_concurrent_reads_fetch_an_object_once(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         data = bytes(range(256)) * 300
@@ -90,7 +90,7 @@ def test_an_object_is_fetched_once_however_many_ask(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_the_limit_holds_and_the_least_recently_used_goes(tmp_path: Path) -> None:
+def test_disk_limit_evicts_least_recently_used(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         for number in range(20):
@@ -112,7 +112,7 @@ def test_the_limit_holds_and_the_least_recently_used_goes(tmp_path: Path) -> Non
     play(tmp_path, scenario)
 
 
-def test_memory_has_a_limit_too(tmp_path: Path) -> None:
+def test_memory_tier_is_bounded(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         for number in range(10):
@@ -129,7 +129,10 @@ def test_memory_has_a_limit_too(tmp_path: Path) -> None:
 
 
 def reopened(tmp_path: Path, spoil: Callable[[], None]) -> tuple[int, CachedObjectStore]:
-    """Fill a cache, spoil its folder, and read everything through a new one; how often the remote store was asked."""
+    """Fill a cache, damage its directory, and read everything through a new one.
+
+    Return the remote read count and the new cache.
+    """
     found: list[tuple[int, CachedObjectStore]] = []
 
     async def scenario(runtime: Runtime) -> None:
@@ -152,11 +155,11 @@ def reopened(tmp_path: Path, spoil: Callable[[], None]) -> tuple[int, CachedObje
     return found[0]
 
 
-def test_copies_are_used_by_the_next_process(tmp_path: Path) -> None:
+def test_cached_files_are_reused_after_restart(tmp_path: Path) -> None:
     assert reopened(tmp_path, lambda: None)[0] == 0
 
 
-def test_damaged_cut_and_foreign_files_are_fetched_again(tmp_path: Path) -> None:
+def test_damaged_truncated_and_foreign_files_are_refetched(tmp_path: Path) -> None:
     def spoil() -> None:
         first, second, *_ = copies(tmp_path)
         damaged = bytearray(first.read_bytes())
@@ -170,7 +173,7 @@ def test_damaged_cut_and_foreign_files_are_fetched_again(tmp_path: Path) -> None
     assert len(copies(tmp_path)) == 5
 
 
-def test_a_folder_wiped_while_in_use_is_filled_again(tmp_path: Path) -> None:
+def test_directory_wiped_while_in_use_is_refilled(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         await remote.put("a", b"x" * 9_000)
@@ -205,7 +208,7 @@ def test_a_failed_fetch_leaves_nothing_behind(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_on_a_disk_that_is_full_objects_are_served_without_copies() -> None:
+def test_objects_are_served_uncached_when_disk_is_full() -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         await remote.put("a", b"x" * 9_000)
@@ -216,7 +219,7 @@ def test_on_a_disk_that_is_full_objects_are_served_without_copies() -> None:
     virtual_time.run(scenario)
 
 
-def test_what_is_lent_stays_until_it_is_given_back(tmp_path: Path) -> None:
+def test_pinned_files_are_not_evicted(tmp_path: Path) -> None:
     async def scenario(runtime: Runtime) -> None:
         remote = Counting()
         refs = []

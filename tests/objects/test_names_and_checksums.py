@@ -1,4 +1,4 @@
-"""Names of objects, and reading what a manifest names."""
+"""Object key layout and checksum verification."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ POSITIONS = st.builds(Position, st.integers(0, 10**7), st.integers(0, 10**11), s
 
 
 @given(collection=NUMBERS, shard=SHARDS, number=NUMBERS, writer=TOKENS, builder=TOKENS, through=POSITIONS)
-def test_every_name_tells_its_writer(
+def test_every_key_identifies_its_writer(
     collection: int, shard: str, number: int, writer: str, builder: str, through: Position
 ) -> None:
     folder = paths.segment_folder(collection, shard, number, writer)
@@ -56,7 +56,7 @@ def test_every_name_tells_its_writer(
 
 
 @given(st.lists(st.tuples(st.integers(0, 10**7), st.integers(0, 10**11)), min_size=2))
-def test_slots_and_deletes_sort_as_positions(positions: list[tuple[int, int]]) -> None:
+def test_wal_slot_and_delete_keys_sort_by_position(positions: list[tuple[int, int]]) -> None:
     slots = [paths.log_slot("elanus-dml_0", term, sequence) for term, sequence in sorted(positions)]
     assert slots == sorted(slots)
     files = [paths.deletes(1, "p_0_1v0", Position(*position), "ab") for position in sorted(positions)]
@@ -66,7 +66,7 @@ def test_slots_and_deletes_sort_as_positions(positions: list[tuple[int, int]]) -
 
 
 @pytest.mark.parametrize("bad", ["", "a/b", "..", "a.b", "a b", "é"])
-def test_foreign_parts_are_refused(bad: str) -> None:
+def test_invalid_key_components_are_rejected(bad: str) -> None:
     for make in (
         lambda: paths.shard_prefix(1, bad),
         lambda: paths.segment_folder(1, "shard", 2, bad),
@@ -83,7 +83,7 @@ def test_checksum_is_crc32_of_the_whole(parts: list[bytes]) -> None:
 
 @pytest.mark.parametrize("size", [0, 10, 200 * KIB])
 @pytest.mark.parametrize("kind", ["memory", "fake disk"])
-def test_damage_is_named(kind: str, size: int) -> None:
+def test_corruption_error_names_the_file(kind: str, size: int) -> None:
     async def scenario(runtime: Runtime) -> None:
         store = MemoryObjectStore() if kind == "memory" else await open_posix(runtime, "/objects")
         data = bytes(n % 251 for n in range(size))

@@ -1,5 +1,6 @@
-"""Every ObjectStore does what the port says: in memory, in a folder, and in a folder on the fake disk, with hard
-links and without."""
+"""Conformance of the local `ObjectStore` implementations: in memory, on disk, and on the simulated disk with and
+without hard links.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +32,7 @@ from tests.support.volumes import KINDS, mounted
 
 
 class Stick(PosixFiles):
-    """The real disk without hard links, and slow enough for others to come in between."""
+    """The real disk without hard links, slowed down so that writers interleave."""
 
     def exists(self, path: str) -> bool:
         found = super().exists(path)
@@ -147,7 +148,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-def test_processes_that_share_a_folder_without_hard_links_take_each_name_once(tmp_path: Path) -> None:
+def test_conditional_put_is_atomic_across_processes_without_hard_links(tmp_path: Path) -> None:
     writers = [
         subprocess.Popen(
             [sys.executable, "-c", PUTS, str(tmp_path), str(number)],

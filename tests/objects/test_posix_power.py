@@ -1,4 +1,4 @@
-"""The folder store on a disk that loses power, fills up and fails, at every point where it can."""
+"""The directory store under power loss, disk full and I/O errors at every possible point."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PUTS = {"a/one": b"1" * 3000, "a/two.bin": b"2" * 10, "b/c/three": b"3" * 700, "
 
 
 async def put_all(runtime: Runtime, answered: dict[str, bytes]) -> None:
-    """Open and put everything, noting what was answered."""
+    """Open the store and put every object, recording the acknowledged ones."""
     store = await open_posix(runtime, ROOT)
     for key, data in PUTS.items():
         await store.put(key, data)
@@ -31,7 +31,7 @@ async def put_all(runtime: Runtime, answered: dict[str, bytes]) -> None:
 
 
 def points_of(work: Callable[[Runtime], Awaitable[None]]) -> int:
-    """How many points the work passes on a healthy disk; without hard links there are more."""
+    """Return the number of fault points that `work` passes on a healthy disk; there are more without hard links."""
     disk = ForgettingDisk(hard_links=False)
     virtual_time.run(work, files=disk)
     return disk.points
@@ -47,8 +47,8 @@ POINTS = points_of(everything)
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(at=st.integers(0, POINTS), seed=st.integers(0, 1000), hard_links=st.booleans())
-def test_power_cuts_lose_no_answered_put(at: int, seed: int, hard_links: bool) -> None:
-    """What was answered is there whole after a cut; what was not is there whole or not at all; putting again works."""
+def test_power_cuts_lose_no_acknowledged_put(at: int, seed: int, hard_links: bool) -> None:
+    """After a cut, acknowledged objects are complete, others are complete or absent, and puts can be retried."""
 
     def cut(point: Point) -> None:
         if point.number == at:
@@ -82,9 +82,11 @@ def test_power_cuts_lose_no_answered_put(at: int, seed: int, hard_links: bool) -
 
 @settings(max_examples=150, deadline=None)
 @given(at=st.integers(0, POINTS), seed=st.integers(0, 1000), full=st.booleans(), hard_links=st.booleans())
-def test_failures_are_told_and_end_writing(at: int, seed: int, full: bool, hard_links: bool) -> None:
-    """After a disk error no later put is answered, unless the error proves that nothing was done (a full disk); and
-    whatever was answered survives a power cut."""
+def test_disk_errors_are_reported_and_stop_writes(at: int, seed: int, full: bool, hard_links: bool) -> None:
+    """After a disk error, no put is acknowledged unless the error proves that nothing was written (disk full).
+
+    Acknowledged puts survive a power cut.
+    """
 
     def fail(point: Point) -> None:
         if point.number == at and point.phase == "before":
@@ -121,9 +123,10 @@ def test_failures_are_told_and_end_writing(at: int, seed: int, full: bool, hard_
     virtual_time.run(after, files=disk.crash(seed))
 
 
-def test_folders_are_made_durable_by_each_process() -> None:
-    """A folder may have been created just before a crash, its own name not yet durable: whoever puts into it first
-    makes sure, before the object's name is answered for."""
+def test_each_process_syncs_parent_directories() -> None:
+    """A directory created just before a crash may not be durable, so the first put into it syncs its parents before
+    acknowledging.
+    """
 
     async def scenario(runtime: Runtime) -> None:
         for _ in range(2):
@@ -157,8 +160,8 @@ def test_a_full_disk_takes_smaller_objects() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_an_equal_put_answers_for_itself(seed: int) -> None:
-    """Two writers of the same bytes race; the power fails after the first answer: the object is there."""
+def test_duplicate_put_is_durable_before_it_returns(seed: int) -> None:
+    """Two writers race with the same bytes, and the power fails after the first acknowledgement."""
 
     async def race(runtime: Runtime) -> None:
         store = await open_posix(runtime, ROOT)
@@ -180,9 +183,11 @@ def test_an_equal_put_answers_for_itself(seed: int) -> None:
     virtual_time.run(look, files=disks[0])
 
 
-def test_after_a_failed_sync_nothing_is_put_and_the_owner_hears_once() -> None:
-    """The kernel may call pages clean that never reached the disk: a put that is tried again would succeed on air. The
-    process that owns the store must end, for without puts nothing can be sealed any more."""
+def test_failed_sync_stops_puts_and_is_reported_once() -> None:
+    """The kernel may mark unwritten pages clean, so a retried put could falsely succeed.
+
+    The owning process must exit, because it can no longer flush.
+    """
     told: list[StorageError] = []
     fails = [False]
 

@@ -1,4 +1,4 @@
-"""The remote ObjectStores do what the port says, on real servers: MinIO, radosgw, moto (S3) and Azurite (Azure)."""
+"""Conformance of the remote `ObjectStore` on real servers: MinIO, radosgw and moto (S3), and Azurite (Azure)."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 @pytest.fixture
 def url(server: Service, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """An empty prefix on the server, reached through the environment."""
+    """Return an empty prefix on the server, with credentials in the environment."""
     azure = request.node.callspec.params["server"] == "azurite"
     for name, value in (azure_environment if azure else s3_environment)(server.port).items():
         monkeypatch.setenv(name, value)
@@ -98,7 +98,7 @@ def play(scenario: Callable[[Runtime], Awaitable[None]]) -> None:
 
 
 async def opened(runtime: Runtime, url: str, patience: StoreTimeouts | None = None) -> ObjectStore:
-    """The store, without the proof of it that `open_objects` wants: its many requests are a case of their own."""
+    """Open the store without the conditional put check of `open_objects`, which is tested separately."""
     return await open_remote(runtime, await remote_location(runtime, url, os.environ), patience)
 
 
@@ -125,8 +125,8 @@ def test_histories(url: str, lists_below_objects: bool) -> None:
     check()
 
 
-def test_a_server_that_is_stopped_for_a_while_loses_no_put(url: str, server: Service) -> None:
-    """Paused with requests in flight: each is stored once, and says so."""
+def test_paused_server_loses_no_put(url: str, server: Service) -> None:
+    """The server is paused with requests in flight; each is stored once and acknowledged."""
 
     async def scenario(runtime: Runtime) -> None:
         store = await opened(runtime, url, StoreTimeouts(attempt_s=2))
@@ -144,7 +144,7 @@ def test_a_server_that_is_stopped_for_a_while_loses_no_put(url: str, server: Ser
     play(scenario)
 
 
-def test_a_missing_bucket_is_told_at_once(url: str) -> None:
+def test_missing_bucket_is_reported_immediately(url: str) -> None:
     async def scenario(runtime: Runtime) -> None:
         with pytest.raises(StorageError):
             await open_objects(runtime, url.replace(BUCKET, "no-such-bucket"), os.environ)
@@ -153,7 +153,7 @@ def test_a_missing_bucket_is_told_at_once(url: str) -> None:
 
 
 # --- without a server -----------------------------------------------------------------------------------------------
-def test_a_silent_endpoint_is_given_up() -> None:
+def test_unreachable_endpoint_raises_storage_error() -> None:
     async def scenario(runtime: Runtime) -> None:
         options: dict[str, object] = {"endpoint": "http://127.0.0.1:1", "region": "us-east-1"}
         options |= {"access_key_id": "a", "secret_access_key": "b", "client": {"allow_http": True}}
@@ -167,7 +167,7 @@ def test_a_silent_endpoint_is_given_up() -> None:
 
 
 @pytest.mark.parametrize("wrong", ["", "nonsense", "s3://", "ftp://a/b", "file://host/x", "file://"])
-def test_a_url_that_names_no_store_is_refused(wrong: str) -> None:
+def test_invalid_store_url_is_rejected(wrong: str) -> None:
     async def scenario(runtime: Runtime) -> None:
         with pytest.raises(StoreUrlError):
             await open_objects(runtime, wrong, {})
@@ -184,7 +184,7 @@ class Overwriting(MemoryObjectStore):
 
 
 class LookingFirst(MemoryObjectStore):
-    """A gateway that looks whether the name is free, and writes then."""
+    """A gateway that checks for the key and then writes, non-atomically."""
 
     async def put(self, key: str, data: Content) -> None:
         if await self.stat(key) is not None:
@@ -195,7 +195,7 @@ class LookingFirst(MemoryObjectStore):
 
 
 @pytest.mark.parametrize("kind", [Overwriting, LookingFirst])
-def test_a_store_whose_names_are_taken_twice_is_refused(kind: type[ObjectStore]) -> None:
+def test_store_without_atomic_conditional_put_is_rejected(kind: type[ObjectStore]) -> None:
     async def scenario(runtime: Runtime) -> None:
         with pytest.raises(UnsafeStoreError):
             await probe(kind(), "probe/x")
@@ -203,7 +203,7 @@ def test_a_store_whose_names_are_taken_twice_is_refused(kind: type[ObjectStore])
     virtual_time.run(scenario)
 
 
-def test_results_are_spilled_to_it_and_expire(url: str) -> None:
+def test_spilled_results_round_trip_and_expire(url: str) -> None:
     async def scenario(runtime: Runtime) -> None:
         store = await open_objects(runtime, url, os.environ)
         spills = Spills(runtime, store, reply_bytes_max=1024, ttl_s=0.5)

@@ -53,8 +53,8 @@ def content(size: int) -> bytes:
     return random.Random(size).randbytes(size)
 
 
-def test_a_slow_link_is_told_from_a_dead_one(server: SlowS3) -> None:
-    """What takes longer than a dead server is waited for arrives all the same, if it moves."""
+def test_slow_link_is_distinguished_from_dead_one(server: SlowS3) -> None:
+    """A transfer may exceed the idle timeout as long as it makes progress."""
     data = content(3 * MIB)
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
@@ -81,8 +81,8 @@ def test_reads_that_share_a_link_do_not_starve_one_another(server: SlowS3) -> No
     play(server, scenario)
 
 
-def test_puts_that_share_a_link_are_not_given_up(server: SlowS3) -> None:
-    """One that is given up holds up the others all the same, and is sent once more."""
+def test_puts_sharing_a_link_do_not_time_out(server: SlowS3) -> None:
+    """An abandoned put would still use bandwidth, and would be sent again."""
     datas = [content(256 * KIB + number) for number in range(12)]
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
@@ -93,10 +93,10 @@ def test_puts_that_share_a_link_are_not_given_up(server: SlowS3) -> None:
     play(server, scenario)
 
 
-def test_the_pace_of_puts_is_learnt() -> None:
+def test_upload_rate_estimate_adapts() -> None:
     pace = remote._Pace(MIB)
     begun = pace.bytes_per_s
-    for _ in range(8):  # under way together when the link stood still
+    for _ in range(8):  # all in flight when the link stalled
         pace.missed(began_s=1, now_s=10)
     assert pace.bytes_per_s == begun / 2
     for now_s in range(20, 100, 10):
@@ -109,7 +109,7 @@ def test_the_pace_of_puts_is_learnt() -> None:
 
 
 @pytest.mark.parametrize(("start", "length"), [(0, None), (100_000, 2 * MIB), (3 * MIB - 5, 100)])
-def test_a_read_that_is_cut_goes_on_where_it_stopped(server: SlowS3, start: int, length: int | None) -> None:
+def test_interrupted_read_resumes_at_its_offset(server: SlowS3, start: int, length: int | None) -> None:
     data = content(3 * MIB)
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
@@ -139,7 +139,7 @@ def test_an_object_that_is_replaced_while_it_is_read_is_never_mixed(server: Slow
 
 @pytest.fixture
 def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is large is small here."""
+    """Lower the multipart thresholds."""
     monkeypatch.setattr(remote, "PARTS_FROM_BYTES", MIB)
     monkeypatch.setattr(multipart, "PART_BYTES", 256 * KIB)
 
@@ -156,8 +156,8 @@ def test_case_over_a_link_that_is_cut(server: SlowS3, case: Case) -> None:
 
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize("cuts", [1, 4, 1 << 30])
-def test_a_large_put_that_is_cut_goes_in_parts(server: SlowS3, cuts: int) -> None:
-    """Whole it never arrives, and a part that is cut is sent again alone. The name is still taken once."""
+def test_interrupted_large_put_falls_back_to_multipart(server: SlowS3, cuts: int) -> None:
+    """A single request never completes, and only interrupted parts are resent. The put stays conditional."""
     data, other = content(3 * MIB), content(3 * MIB + 1)
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
@@ -177,7 +177,7 @@ def test_a_large_put_that_is_cut_goes_in_parts(server: SlowS3, cuts: int) -> Non
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_a_store_that_copies_over_what_is_there_is_not_trusted_with_parts(server: SlowS3) -> None:
+def test_multipart_is_not_used_if_store_overwrites(server: SlowS3) -> None:
     data = content(MIB)
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
@@ -191,7 +191,7 @@ def test_a_store_that_copies_over_what_is_there_is_not_trusted_with_parts(server
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_the_log_is_never_sent_in_parts(server: SlowS3) -> None:
+def test_wal_slots_never_use_multipart(server: SlowS3) -> None:
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         server.limit(cut_bytes=512 * KIB, cuts=3)
         await store.put(paths.log_slot("p", 1, 1), content(MIB))
@@ -201,7 +201,7 @@ def test_the_log_is_never_sent_in_parts(server: SlowS3) -> None:
 
 
 def test_a_log_opens_over_a_slow_link(server: SlowS3) -> None:
-    """The new owner reads ahead, many slots at once, which takes longer than one request may be silent."""
+    """The new owner reads many slots ahead concurrently, which takes longer than one request's idle timeout."""
 
     async def scenario(runtime: Runtime, store: RemoteObjectStore) -> None:
         async def confirm() -> None:

@@ -1,4 +1,4 @@
-"""A limit is a collection's, however a request names it; and names that nothing has are not remembered."""
+"""Rate limits apply to a collection however it is named, and nonexistent names are not retained."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from elanus.quotas.rates import Quota, QuotaLevel, QuotaLimits
 
 
 class Cache:
-    """Knows one collection, `books` of the database `shop`, which is number 5."""
+    """A cache with one collection: `books` in the database `shop`, with id 5."""
 
     entry = SimpleNamespace(
         name="books",
@@ -43,7 +43,7 @@ def admission(quota: Quota, level: QuotaLevel, rate: float) -> CallAdmission:
     return made
 
 
-def test_a_collection_named_by_number_falls_under_its_own_databases_limit() -> None:
+def test_collection_named_by_id_uses_its_own_database_limit() -> None:
     async def main() -> None:
         limited = admission(Quota.COMPACTION, QuotaLevel.DATABASE, 1.0)
         await limited.admit(Quota.COMPACTION, CompactRequest(database="shop", collection="books"))
@@ -53,7 +53,7 @@ def test_a_collection_named_by_number_falls_under_its_own_databases_limit() -> N
     asyncio.run(main())
 
 
-def test_names_that_nothing_has_take_no_room() -> None:
+def test_nonexistent_names_use_no_memory() -> None:
     async def main(limited: CallAdmission) -> None:
         for number in range(20):
             name = f"{number}".zfill(1_000_000)

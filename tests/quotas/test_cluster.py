@@ -19,14 +19,14 @@ STEP_S = 0.005
 
 
 class Limited(ClusterOptions, frozen=True, kw_only=True):
-    """With so many flushes a second for the whole cluster."""
+    """Options with a cluster-wide flush rate limit."""
 
     def settings(self) -> Settings:
         return msgspec.structs.replace(super().settings(), quotas=QuotaSettings(flush_calls_s=f"{RATE}"))
 
 
 class Closed(ClusterOptions, frozen=True, kw_only=True):
-    """To writes and definitions."""
+    """Options that deny writes and DDL."""
 
     def settings(self) -> Settings:
         closed = QuotaSettings(deny_writing=True, deny_definitions=True)
@@ -34,7 +34,7 @@ class Closed(ClusterOptions, frozen=True, kw_only=True):
 
 
 async def asked_all(world: ClusterWorld, seconds: float) -> dict[str, int]:
-    """How many calls each proxy lets through when all are asked for far more than there is."""
+    """Overload all proxies and return the number of calls that each admits."""
     passed = {name: 0 for name, member in world.members.items() if member.process.proxy is not None}
     for _ in range(round(seconds / STEP_S)):
         for name in passed:
@@ -61,7 +61,7 @@ def test_two_proxies_share_a_limit() -> None:
 
 
 def test_the_limit_holds_while_proxies_come_and_go() -> None:
-    """Whoever joins begins with nothing; what one leaves behind goes to the others when its lease has ended."""
+    """A new proxy starts with no share; a departed proxy's share is redistributed when its lease expires."""
 
     async def scenario(world: ClusterWorld) -> None:
         await world.sleep(1.0)
@@ -77,8 +77,8 @@ def test_the_limit_holds_while_proxies_come_and_go() -> None:
     play_cluster(scenario, Limited(proxies=2, coordinators=2))
 
 
-def test_what_everybody_is_denied() -> None:
-    """Health tells it, beside what a node is short of."""
+def test_cluster_wide_denials() -> None:
+    """The health check reports them, alongside resource shortages."""
 
     async def scenario(world: ClusterWorld) -> None:
         with pytest.raises(DeniedError):

@@ -14,8 +14,10 @@ from elanus.quotas.rates import Quota, QuotaLevel, rate_of_property, rates_of_te
 
 
 class Lines:
-    """One line of calls for each limit: a call stands there for as long as the limit takes to make up for it. Whoever
-    finds a line that lasts for `BURST_S` or more is sent away."""
+    """A reference limiter with one queue per limit.
+
+    A call occupies its queue for amount / rate seconds, and is rejected if a queue is already `BURST_S` long.
+    """
 
     def __init__(self) -> None:
         self.ends: dict[str, float] = {}
@@ -30,7 +32,7 @@ class Lines:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_limiter_decides_as_lines_do_and_keeps_its_law(seed: int) -> None:
+def test_limiter_matches_reference_and_respects_rate(seed: int) -> None:
     """Rates, amounts and times are sums of powers of two, so that both sides compute exactly."""
     chance = random.Random(seed)
     limits = [RateLimit(name, 2.0 ** chance.randint(-3, 5)) for name in ("cluster", "notes", "_default")]
@@ -54,8 +56,8 @@ def test_the_limiter_decides_as_lines_do_and_keeps_its_law(seed: int) -> None:
         assert inside <= limits[0].rate * (lasted_s + BURST_S), "all but the last call"
 
 
-def test_parts_add_up_to_the_whole() -> None:
-    """Two limiters that give out a quarter and three quarters let through what one would."""
+def test_shares_add_up_to_the_limit() -> None:
+    """Two limiters with shares of 1/4 and 3/4 admit as much as one."""
     limit, seconds = RateLimit("insert", 8.0), 100
     counts = [0, 0]
     limiters = (Limiter(), Limiter())
@@ -66,11 +68,11 @@ def test_parts_add_up_to_the_whole() -> None:
     assert sum(counts) <= limit.rate * (seconds + BURST_S) + 2
 
 
-def test_who_gives_out_no_part_lets_nothing_through() -> None:
+def test_zero_share_admits_nothing() -> None:
     assert Limiter().take([RateLimit("insert", 8.0)], 1.0, 0.0, part=0.0) is not None
 
 
-def test_the_limits_remembered_are_bounded() -> None:
+def test_number_of_tracked_limits_is_bounded() -> None:
     limiter = Limiter()
     limiter.take([RateLimit("first", 0.125)], 1.0, 0.0)
     assert limiter.take([RateLimit("first", 0.125)], 1.0, 0.0) is not None
@@ -79,7 +81,7 @@ def test_the_limits_remembered_are_bounded() -> None:
     assert limiter.take([RateLimit("first", 0.125)], 1.0, 0.0) is None
 
 
-def test_rates_as_settings_say_them() -> None:
+def test_rates_are_parsed_from_settings() -> None:
     assert rates_of_text(Quota.INSERT, "") == {}
     assert rates_of_text(Quota.INSERT, "100") == {QuotaLevel.CLUSTER: 100.0}
     said = rates_of_text(Quota.SEARCH, "cluster=100, collection=2.5 partition=1")
@@ -92,8 +94,8 @@ def test_rates_as_settings_say_them() -> None:
             rates_of_text(quota, text)
 
 
-def test_rates_as_properties_say_them() -> None:
-    """What was stored before limits were served opens, whatever it says."""
+def test_rates_are_parsed_from_properties() -> None:
+    """Properties stored before limits were enforced may hold anything, and must still load."""
     key = "collection.insertRate.max.mb"
     for text, rate in (("1.5", 1.5), ("0", 0.0), ("-1", None), ("many", None), ("nan", None), ("", None)):
         assert rate_of_property(Quota.INSERT, {key: text}) == rate

@@ -1,4 +1,4 @@
-"""How the coordinator deals out the parts of every limit, to proxies that come, go and are hard to reach."""
+"""The coordinator distributes rate limit shares to proxies that join, leave or are unreachable."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from elanus.testing.fakes.virtual_time import VirtualClock
 
 
 class Told:
-    """A proxy that may not be reached, or whose answer may be lost."""
+    """A proxy that may be unreachable or whose reply may be lost."""
 
     def __init__(self, chance: random.Random) -> None:
         self.part = 0
@@ -35,7 +35,7 @@ class Told:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_parts_never_exceed_the_whole_and_become_fair(seed: int) -> None:
+def test_shares_never_exceed_the_limit_and_become_equal(seed: int) -> None:
     chance = random.Random(seed)
     proxies: dict[int, Told] = {}
 

@@ -1,4 +1,4 @@
-"""A server with small limits, as pymilvus and REST see it."""
+"""Rate limits and quotas of a server, through pymilvus and REST."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def refused(call: Any, *values: Any, code: int = 8, **named: Any) -> str:
     return str(caught.value.message)
 
 
-def test_a_second_flush_waits_its_turn(client: MilvusClient) -> None:
-    """pymilvus sends again by itself what was refused with code 8."""
+def test_second_flush_is_delayed(client: MilvusClient) -> None:
+    """pymilvus retries calls rejected with code 8."""
     began_s = time.monotonic()
     client.flush("busy")
     assert refused(client.flush, "busy", **AT_ONCE) == f"{REJECTED}[rate=0.5]"
@@ -66,7 +66,7 @@ def test_searches_count_their_vectors(client: MilvusClient) -> None:
     assert len(client.search("idle", vectors, limit=1, partition_names=["_default"])) == 5
 
 
-def test_a_collection_has_limits_of_its_own(client: MilvusClient) -> None:
+def test_collection_properties_set_limits(client: MilvusClient) -> None:
     rows = [{"id": number, "vector": [0, 1], "text": "x" * 1000} for number in range(200)]
     client.alter_collection_properties("busy", {"collection.insertRate.max.mb": "0.1"})
     client.insert("busy", rows)
@@ -80,8 +80,8 @@ def test_a_collection_has_limits_of_its_own(client: MilvusClient) -> None:
 
 
 @pytest.mark.slow
-def test_a_full_collection_takes_no_more(client: MilvusClient) -> None:
-    """Reads and deletes go on."""
+def test_collection_over_disk_quota_rejects_inserts(client: MilvusClient) -> None:
+    """Reads and deletes continue."""
     client.create_collection("full", dimension=2, consistency_level="Strong")
     client.insert("full", {"id": 1, "vector": [0, 1]})
     client.flush("full")
@@ -98,7 +98,7 @@ def test_a_full_collection_takes_no_more(client: MilvusClient) -> None:
     assert refused(client.insert, "full", {"id": 3, "vector": [0, 1]}, partition_name="roomy", code=9) == text
 
 
-def test_rest_goes_the_same_way(server: LocalServer, client: MilvusClient) -> None:
+def test_rest_is_rate_limited_too(server: LocalServer, client: MilvusClient) -> None:
     client.alter_collection_properties("idle", {"collection.queryRate.max.qps": "0.01"})
     body = json.dumps({"collectionName": "idle", "filter": "id >= 0", "limit": 1}).encode()
     answers = []

@@ -1,4 +1,4 @@
-"""Disk quotas in a cluster: at each level, by setting and by property, every proxy refuses what finds no room."""
+"""Disk quotas in a cluster: every proxy enforces them at each level, from settings and properties."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from elanus.testing.client import FIELDS, Client, rows
 from elanus.testing.harness.cluster import ClusterOptions, ClusterWorld, play_cluster
 
 SMALL = "0.001"
-"""MB; less than any segment takes."""
+"""In MB; smaller than any segment."""
 PLACES = (
     ("default", "books", "_default"),
     ("default", "books", "old"),
@@ -39,11 +39,11 @@ FULL = {
     QuotaLevel.DATABASE: PLACES[:3],
     QuotaLevel.CLUSTER: PLACES,
 }
-"""Where there is no more room at each level once `books` has a segment in `_default`."""
+"""The targets that are over quota at each level once `books` has a segment in `_default`."""
 
 
 class Limited(ClusterOptions, frozen=True, kw_only=True):
-    """With this setting."""
+    """Options with a disk quota."""
 
     disk_mb: str
 
@@ -52,7 +52,7 @@ class Limited(ClusterOptions, frozen=True, kw_only=True):
 
 
 async def refusing(world: ClusterWorld) -> tuple[tuple[str, str, str], ...]:
-    """Where rows are refused, by every proxy alike."""
+    """Return the targets where inserts are rejected, which must be the same on every proxy."""
     found = []
     for member in world.members.values():
         if (proxy := member.process.proxy) is not None:
@@ -69,7 +69,7 @@ async def refusing(world: ClusterWorld) -> tuple[tuple[str, str, str], ...]:
 
 
 async def fill(world: ClusterWorld) -> Client:
-    """One segment, in the first of the places."""
+    """Create one segment in the first of `PLACES`."""
     books = Client(cast("Any", world), "books")
     await books.create()
     await books.proxy.create_partition(PartitionRequest(collection="books", partition="old"))
@@ -85,7 +85,7 @@ async def fill(world: ClusterWorld) -> Client:
 
 
 @pytest.mark.parametrize("level", QuotaLevel)
-def test_rows_find_no_room_above_a_setting(level: QuotaLevel) -> None:
+def test_inserts_are_rejected_above_configured_quota(level: QuotaLevel) -> None:
     async def scenario(world: ClusterWorld) -> None:
         books = await fill(world)
         assert await refusing(world) == FULL[level]
@@ -100,7 +100,7 @@ def test_rows_find_no_room_above_a_setting(level: QuotaLevel) -> None:
 
 
 @pytest.mark.parametrize("level", [QuotaLevel.DATABASE, QuotaLevel.COLLECTION, QuotaLevel.PARTITION])
-def test_a_property_goes_before_the_setting_at_once(level: QuotaLevel) -> None:
+def test_property_overrides_setting_immediately(level: QuotaLevel) -> None:
     async def scenario(world: ClusterWorld) -> None:
         await fill(world)
         assert await refusing(world) == ()
@@ -116,7 +116,7 @@ def test_a_property_goes_before_the_setting_at_once(level: QuotaLevel) -> None:
     play_cluster(scenario, Limited(proxies=2, disk_mb=f"{level}=100"))
 
 
-def test_a_new_coordinator_knows_what_is_stored() -> None:
+def test_new_coordinator_knows_disk_usage() -> None:
     async def scenario(world: ClusterWorld) -> None:
         await fill(world)
         await world.kill(world.active)

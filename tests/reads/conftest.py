@@ -1,4 +1,4 @@
-"""One server, and one collection of two shards whose rows are partly in files and partly not, for all tests here."""
+"""One server with a two-shard collection of sealed and growing rows, shared by the tests in this directory."""
 
 from __future__ import annotations
 

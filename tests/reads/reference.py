@@ -1,4 +1,4 @@
-"""Rows, and a search of them that scores and sorts everything in plain Python."""
+"""Test rows and a brute-force reference search in plain Python."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Vector: TypeAlias = list[float]
 
 @dataclass(frozen=True)
 class Row:
-    """Values as sent."""
+    """A row's values, as inserted."""
 
     key: int
     vectors: dict[str, Vector | None]
@@ -58,6 +58,6 @@ def score(query: Vector, vector: Vector, metric: str) -> float:
 
 
 def ranked(rows: Rows, query: Vector, field: str) -> list[tuple[Row, float]]:
-    """All rows that have a vector, best first."""
+    """Return all rows that have a vector, best first."""
     scored = [(row, score(query, vector, field)) for row in rows if (vector := row.vectors[field]) is not None]
     return sorted(scored, key=lambda one: (one[1] if field == "l2" else -one[1], one[0].key))

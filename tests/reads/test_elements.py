@@ -1,4 +1,4 @@
-"""Arrays of structs searched element by element, against every element scored by itself."""
+"""Element-level search in struct arrays, checked against scoring each element."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Structs = dict[int, list[dict[str, Any]]]
 
 
 def made_structs(chance: np.random.Generator) -> Structs:
-    """Rows by key, of no to four elements, of few different vectors so that scores tie."""
+    """Return rows of zero to four elements by key, with few distinct vectors so that scores tie."""
     vectors = chance.normal(size=(12, DIMENSION)).astype(np.float32).astype(float)
     vectors[0] = 0
     return {
@@ -36,7 +36,7 @@ def made_structs(chance: np.random.Generator) -> Structs:
 
 
 def create(client: MilvusClient, name: str) -> None:
-    """A collection of rows with structs, of two shards."""
+    """Create a two-shard collection with a struct array."""
     schema = client.create_schema(enable_dynamic_field=False)
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("plain", DataType.FLOAT_VECTOR, dim=DIMENSION)
@@ -54,7 +54,7 @@ def create(client: MilvusClient, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def structs(client: MilvusClient) -> Structs:
-    """The rows of collection `s`: half in files, half not, some deleted."""
+    """The rows of collection `s`: half sealed, half growing, some deleted."""
     create(client, "s")
     made = made_structs(np.random.default_rng(5))
     sent = [{"id": key, "plain": [key, 0, 0, 0], "s": elements} for key, elements in made.items()]
@@ -66,7 +66,7 @@ def structs(client: MilvusClient) -> Structs:
 
 
 def elements_by_score(structs: Structs, query: Vector, part: str, metric: str) -> list[tuple[float, int, int]]:
-    """Score, key and place of every element, best first."""
+    """Return the score, key and offset of every element, best first."""
     found = [
         (score(query, one[part], metric), key, place)
         for key, elements in structs.items()
@@ -216,7 +216,7 @@ def test_fusion_of_elements_of_one_struct(client: MilvusClient, structs: Structs
         ({"strategy": "topk_avg", "topk": 2}, lambda found: sum(found[:2]) / len(found[:2])),
     ],
 )
-def test_scores_of_elements_taken_together(
+def test_element_scores_are_collapsed_per_row(
     client: MilvusClient, structs: Structs, scope: dict[str, Any] | None, together: Callable[[list[float]], float]
 ) -> None:
     params = {"params": {"element_scope": {"collapse": scope}}} if scope else {}

@@ -1,4 +1,4 @@
-"""Grouped search and search by keys through pymilvus, against rows scored one by one."""
+"""Grouped search and search by id through pymilvus, checked against a brute-force reference."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ KINDS: dict[str, tuple[dict[str, Any], Any]] = {
 
 
 def groups_of(rows: Rows, query: Vector, field: str, value: Any) -> list[tuple[Any, list[tuple[int, float]]]]:
-    """All groups in order, all members of each in order."""
+    """Return all groups in order, each with its members in order."""
     groups: dict[Any, list[tuple[int, float]]] = {}
     for row, score in ranked(rows, query, field):
         groups.setdefault(value(row), []).append((row.key, score))
@@ -95,7 +95,7 @@ def test_grouping_refusals(client: MilvusClient, rows: Rows) -> None:
     refused(1100, "failed to cast", group_by_field="json", group_size=10, strict_group_size=True, **strict)
 
 
-def test_unknown_fields_without_dynamic_ones(client: MilvusClient) -> None:
+def test_unknown_fields_without_dynamic_field(client: MilvusClient) -> None:
     schema = client.create_schema()
     schema.add_field("id", DataType.VARCHAR, is_primary=True, max_length=8)
     schema.add_field("v", DataType.BINARY_VECTOR, dim=8)
@@ -115,7 +115,7 @@ def test_unknown_fields_without_dynamic_ones(client: MilvusClient) -> None:
     client.drop_collection("bits")
 
 
-def test_nothing_to_find(client: MilvusClient, rows: Rows) -> None:
+def test_searches_without_matches(client: MilvusClient, rows: Rows) -> None:
     nobody = {"anns_field": "l2", "limit": 3, "filter": "number > 1000"}
     assert [len(hits) for hits in client.search("c", QUERIES, group_by_field="name", **nobody)] == [0, 0]
     requests = [AnnSearchRequest(QUERIES, field, {}, 5, expr="number > 1000") for field in ("l2", "ip")]
@@ -130,7 +130,7 @@ def test_nothing_to_find(client: MilvusClient, rows: Rows) -> None:
 # --- by keys --------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("field", ["cosine", "l2", "ip"])
 def test_search_by_keys(client: MilvusClient, rows: Rows, field: str) -> None:
-    """Answers stand in the order in which the keys are named; a row without a vector has no hits."""
+    """Results follow the order of the ids; a row without a vector has no hits."""
     keys = [577, 9, 301, 18, 444]
     found = client.search("c", ids=keys, anns_field=field, limit=5, offset=1, filter="number > -20")
     by_key = {row.key: row for row in rows}
@@ -155,7 +155,7 @@ def test_search_by_keys_refusals(client: MilvusClient, rows: Rows) -> None:
     assert [len(hits) for hits in client.search("c", ids=[9, 18], anns_field="ip", limit=3)] == [0, 0]
 
 
-def test_only_words_are_highlighted(client: MilvusClient, rows: Rows) -> None:
+def test_highlighting_requires_bm25(client: MilvusClient, rows: Rows) -> None:
     highlighter = pytest.importorskip("pymilvus").LexicalHighlighter(
         pre_tags=["<b>"], post_tags=["</b>"], highlight_search_text=True
     )

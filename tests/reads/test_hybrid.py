@@ -1,4 +1,4 @@
-"""Hybrid search, rerankers and boosts through pymilvus, against rows scored one by one."""
+"""Hybrid search, rerankers and boosts through pymilvus, checked against a brute-force reference."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def normal(value: float, field: str) -> float:
 def fused(
     rows: Rows, query: Vector, fields: Sequence[str], say: Callable[[int, int, float], float], down: bool = True
 ) -> list[tuple[int, float]]:
-    """Key and summed score, best first; `say` gets the search's number, the place from 1, and the score."""
+    """Return keys and summed scores, best first. `say` receives the search's number, the 1-based rank and the score."""
     total: dict[int, float] = {}
     for number, field in enumerate(fields):
         for place, (row, value) in enumerate(ranked(rows, query, field)[:DEPTH], 1):
@@ -97,8 +97,8 @@ def test_fusion(client: MilvusClient, rows: Rows, name: str, offset: int) -> Non
 
 
 @pytest.mark.parametrize("name", list(RANKERS))
-def test_pages_are_cuts_of_one_ranking(client: MilvusClient, rows: Rows, name: str) -> None:
-    """They end with what the searches found, each as deep as its own limit."""
+def test_pages_are_slices_of_one_ranking(client: MilvusClient, rows: Rows, name: str) -> None:
+    """The ranking ends with what the sub-searches found, each up to its own limit."""
     ranker, say = RANKERS[name]
     ranking = fused(rows, QUERIES[0], ("cosine", "l2"), say)
     assert DEPTH < len(ranking) < 2 * DEPTH
@@ -246,7 +246,7 @@ def test_decay_refusals(client: MilvusClient, rows: Rows) -> None:
     refused("currently only supports one rerank", FunctionScore(functions=[decay(), decay()], params={}))
 
 
-def test_models_that_cannot_be_asked(client: MilvusClient, rows: Rows) -> None:
+def test_invalid_model_rerankers_are_rejected(client: MilvusClient, rows: Rows) -> None:
     def refused(text: str, **changed: Any) -> None:
         params = {"provider": "tei", "queries": ["a", "b"], "endpoint": "http://localhost:1", **changed}
         ranker = reranker("model", ["name"], **{key: value for key, value in params.items() if value is not None})

@@ -33,7 +33,9 @@ def flat(found: list[list[Any]]) -> list[Any]:
 
 
 def by_ranges(client: MilvusClient, name: str, **more: Any) -> SearchIterator:
-    """The iterator that clients fall back on with older servers; pymilvus 3 makes it in another way than 2.6."""
+    """Return the range-based iterator that clients use with older servers; pymilvus 3 and 2.6 construct
+    it differently.
+    """
     handler = client._get_connection()
     is_later = "handler" in signature(SearchIterator).parameters
     way = {"handler": handler, "context": client._generate_call_context()} if is_later else {"connection": handler}
@@ -59,8 +61,8 @@ def test_search_pages(client: MilvusClient, rows: Rows, field: str, batch: int) 
     assert flat(pages(ranged(client, field, batch))) == expected
 
 
-def test_ranges_of_the_callers_own(client: MilvusClient, rows: Rows) -> None:
-    """An iterator over all rows, begun at the same moment, does not open them."""
+def test_iterator_respects_caller_radius(client: MilvusClient, rows: Rows) -> None:
+    """A concurrent iterator over all rows must not widen the range."""
     expected = [row.key for row, score in ranked(rows, QUERY, "l2") if score < 2.5]
     everything = ranged(client, "l2", 20)
     assert flat(pages(ranged(client, "l2", 20, {"radius": 2.5}))) == expected
@@ -77,8 +79,8 @@ def test_limits_and_filters(client: MilvusClient, rows: Rows) -> None:
     assert flat(pages(ranged(client, "l2", 40, expr="number > 0", limit=90))) == expected
 
 
-def test_pages_see_one_moment(client: MilvusClient, rows: Rows) -> None:
-    """What is written while an iterator runs is not in its pages, what is deleted still is."""
+def test_pages_use_one_read_timestamp(client: MilvusClient, rows: Rows) -> None:
+    """Rows inserted while an iterator runs are not returned; deleted ones still are."""
     create(client, "moving", 2, {"index_type": "FLAT", "metric_type": "L2"})
     client.insert("moving", [{"id": key, "v": [float(key), 0.0]} for key in range(50)])
     by_score = client.search_iterator("moving", [[0.0, 0.0]], batch_size=20, anns_field="v")
@@ -93,7 +95,7 @@ def test_pages_see_one_moment(client: MilvusClient, rows: Rows) -> None:
 
 @pytest.mark.parametrize("metric", ["L2", "COSINE", "IP", "HAMMING"])
 def test_rows_of_equal_distance_come_once_each(client: MilvusClient, metric: str) -> None:
-    """By both forms of the iterator, from an index and from rows that have none yet."""
+    """Covers both kinds of iterator, on indexed and unindexed rows."""
     name = f"ties_{metric.lower()}"
     random = np.random.default_rng(8)
     is_binary = metric == "HAMMING"

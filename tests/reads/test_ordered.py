@@ -1,6 +1,6 @@
-"""Queries in an order, in groups and over elements of struct arrays, through a server: the request form of pymilvus 3.
+"""ORDER BY, GROUP BY and element-level queries through a server, in the request format of pymilvus 3.
 
-The installed pymilvus may be older and not send these parameters, so that the request is put together here.
+The requests are built here because the installed pymilvus may be too old to send these parameters.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ QUERIES: list[Vector] = [[0.3, -0.2, 0.9, 0.1], [-1.0, 0.4, 0.2, 0.7]]
 
 
 class Answer:
-    """Columns by name, and of each row the places of its elements."""
+    """Columns by name, and each row's element offsets."""
 
     def __init__(self, reply: Any) -> None:
         if reply.status.code:
@@ -48,7 +48,7 @@ def _cells(field: Any) -> list[Any]:
 
 
 def ask(client: MilvusClient, collection: str, filter_: str, outputs: list[str], **params: Any) -> Answer:
-    """A query with these `query_params`."""
+    """Run a query with these `query_params`."""
     request = Prepare.query_request(collection, filter_, outputs, [], use_default_consistency=True)
     for key, value in params.items():
         request.query_params.append(common_pb2.KeyValuePair(key=key, value=str(value)))
@@ -56,7 +56,7 @@ def ask(client: MilvusClient, collection: str, filter_: str, outputs: list[str],
 
 
 # --- order ----------------------------------------------------------------------------------------------------------
-def test_ordered_pages_are_those_of_one_sort(client: MilvusClient, rows: Rows) -> None:
+def test_ordered_pages_are_slices_of_one_sort(client: MilvusClient, rows: Rows) -> None:
     expected = [
         row.key
         for row in sorted(rows, key=lambda row: (row.group is not None, -(row.group or 0), row.name, row.key))
@@ -70,7 +70,7 @@ def test_ordered_pages_are_those_of_one_sort(client: MilvusClient, rows: Rows) -
     assert found == expected
 
 
-def test_nulls_go_where_they_are_asked_to(client: MilvusClient, rows: Rows) -> None:
+def test_nulls_first_and_last(client: MilvusClient, rows: Rows) -> None:
     def first(order: str) -> Any:
         return ask(client, "c", "", ["group"], limit=1, order_by_fields=order).columns["group"][0]
 
@@ -112,7 +112,9 @@ def test_nulls_go_where_they_are_asked_to(client: MilvusClient, rows: Rows) -> N
         (["count(*)"], {"limit": 3}, "count entities with pagination is not allowed"),
     ],
 )
-def test_refused(client: MilvusClient, rows: Rows, outputs: list[str], params: dict[str, Any], text: str) -> None:
+def test_invalid_queries_are_rejected(
+    client: MilvusClient, rows: Rows, outputs: list[str], params: dict[str, Any], text: str
+) -> None:
     with pytest.raises(MilvusException, match=text.replace("(", r"\(").replace(")", r"\)").replace("*", r"\*")):
         ask(client, "c", "", outputs, **params)
 
@@ -130,7 +132,7 @@ ORDERS: dict[str, Callable[[Row], Any]] = {
 
 @pytest.mark.parametrize("order", list(ORDERS))
 def test_hits_are_ordered(client: MilvusClient, rows: Rows, order: str) -> None:
-    """The nearest ones, whose order decides among equal ones; a page is cut from them."""
+    """The nearest hits are reordered, with distance breaking ties, and the page is sliced from them."""
     by_key = {row.key: row for row in rows}
     for limit, offset in ((30, 0), (7, 5)):
         found = client.search("c", QUERIES, anns_field="l2", limit=limit, offset=offset, order_by_fields=order)
@@ -165,7 +167,7 @@ def test_groups_of_several_fields(client: MilvusClient, rows: Rows) -> None:
         assert [hit["id"] for hit in hits] == list(best.values())[:40]
 
 
-def test_what_does_not_go_with_an_order(client: MilvusClient, rows: Rows) -> None:
+def test_options_incompatible_with_order_by_are_rejected(client: MilvusClient, rows: Rows) -> None:
     def refused(text: str, **params: Any) -> None:
         with pytest.raises(MilvusException, match=text):
             client.search("c", QUERIES, anns_field="l2", limit=3, **params)
@@ -254,7 +256,7 @@ def structs(client: MilvusClient) -> str:
 
 
 def plain_elements(low: int) -> list[tuple[int, int]]:
-    """Key and place of the elements with `a` above and `b` w1."""
+    """Return the key and offset of the elements with `a` > `low` and `b` == 'w1'."""
     return [
         (key, place)
         for key in range(ELEMENT_ROWS)
@@ -277,7 +279,7 @@ def test_elements_are_found_counted_and_paged(client: MilvusClient, structs: str
         assert pairs(ask(client, structs, text, ["id"], limit=3, offset=offset)) == expected[offset : offset + 3]
 
 
-def test_an_iterator_goes_on_within_a_row(client: MilvusClient, structs: str) -> None:
+def test_iterator_resumes_within_a_row(client: MilvusClient, structs: str) -> None:
     text = "element_filter(st, $[a] > 0)"
     expected = [
         (key, place) for key in range(ELEMENT_ROWS) for place, one in enumerate(elements_of(key)) if one["a"] > 0
@@ -311,7 +313,7 @@ def test_rows_are_matched_by_their_elements(client: MilvusClient, structs: str) 
     assert keys("array_length(st) == 3") == [key for key in range(ELEMENT_ROWS) if key % 5 == 3]
 
 
-def test_elements_do_not_go_with_everything(client: MilvusClient, structs: str) -> None:
+def test_options_incompatible_with_element_filter_are_rejected(client: MilvusClient, structs: str) -> None:
     with pytest.raises(MilvusException, match="needs a search of one of its vectors element by element, got: x by L2"):
         client.search(structs, [[0.0, 1.0]], "element_filter(st, $[a] > 2)", limit=3, anns_field="x")
     text = "element_filter(st, $[a] > 2)"

@@ -1,4 +1,4 @@
-"""Objects out of JSON files, in pieces of any size, as the standard library finds them in the whole."""
+"""The chunked JSON file reader matches the standard library for any chunk size."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _found(text: str, piece_bytes: int, *, are_lines: bool = False) -> list[dict
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_pieces_hold_what_the_whole_file_holds(seed: int) -> None:
+def test_chunked_read_matches_whole_file(seed: int) -> None:
     chance = random.Random(seed)
     rows = _rows(chance, chance.randrange(12))
     size = chance.choice([1, 2, 7, 64, 1 << 20])
@@ -56,7 +56,7 @@ def test_pieces_hold_what_the_whole_file_holds(seed: int) -> None:
         '["a"]',
     ],
 )
-def test_what_is_no_list_of_objects_is_refused(text: str) -> None:
+def test_content_other_than_a_list_of_objects_is_rejected(text: str) -> None:
     for size in (3, 1 << 20):
         with pytest.raises(WrittenValueError):
             _found(text, size)

@@ -1,4 +1,4 @@
-"""Rows out of files: what `pymilvus.bulk_writer` writes in every format comes back equal."""
+"""Import file readers: the output of `pymilvus.bulk_writer` round-trips in every format."""
 
 from __future__ import annotations
 
@@ -59,8 +59,8 @@ FORMATS = ["PARQUET", "JSON", "JSONL", "CSV", "NUMPY"]
 
 
 def _written(folder: Path, kind: str) -> tuple[CollectionSchema, Any, dict[str, memoryview]]:
-    """The schema, as Elanus and as pymilvus has it, and the files that hold `_rows`."""
-    bulk_writer = import_module("pymilvus.bulk_writer")  # here: it takes a second to load
+    """Return the Elanus schema, the pymilvus schema, and the files that hold `_rows`."""
+    bulk_writer = import_module("pymilvus.bulk_writer")  # imported late: it takes a second
     theirs = MilvusClient.create_schema(enable_dynamic_field=True)
     theirs.add_field("id", Type.INT64, is_primary=True)
     fields = [FieldSchema(0, "id", DataType.INT64, is_primary=True)]
@@ -95,7 +95,7 @@ def _rows(schema: CollectionSchema) -> list[dict[str, Any]]:
 
 
 def _read(schema: CollectionSchema, files: dict[str, memoryview], **more: Any) -> dict[str, list[Any]]:
-    """The checked columns, as Python values."""
+    """Return the validated columns as Python values."""
     found: dict[str, list[Any]] = {}
     rules = RowRules(schema, {})
     for piece in pieces_of(schema, files, **more):
@@ -108,11 +108,11 @@ def _read(schema: CollectionSchema, files: dict[str, memoryview], **more: Any) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", FORMATS)
-def test_what_the_bulk_writer_writes_comes_back_equal(tmp_path: Path, kind: str) -> None:
+def test_bulk_writer_output_round_trips(tmp_path: Path, kind: str) -> None:
     schema, _, files = _written(tmp_path, kind)
     found = _read(schema, files)
     rows = _rows(schema)
-    # The one truth for every format: the same rows as JSON, by the way of REST.
+    # The reference for every format: the same rows as JSON, converted as REST does.
     plain = [
         {**one, "half": one["half"].tolist(), "brain": one["brain"].tolist(), "bits": list(one["bits"])} for one in rows
     ]
@@ -128,7 +128,7 @@ def test_what_the_bulk_writer_writes_comes_back_equal(tmp_path: Path, kind: str)
     assert found["text"] == [one["text"] for one in rows]
 
 
-# --- what people write ----------------------------------------------------------------------------------------------
+# --- files from other sources ---
 PLAIN = numbered(
     CollectionSchema(
         "c",
@@ -194,7 +194,7 @@ PEOPLE = {
 
 
 @pytest.mark.parametrize("group_rows", [1, 3, 7, 40])
-def test_groups_of_rows_are_read_side_by_side_and_come_in_their_order(
+def test_row_groups_are_read_concurrently_and_returned_in_order(
     group_rows: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "TABLE_PIECE_ROWS_MAX", 4)
@@ -205,7 +205,7 @@ def test_groups_of_rows_are_read_side_by_side_and_come_in_their_order(
 
 
 @pytest.mark.parametrize("threads", [1, 3])
-def test_a_fault_is_told_after_the_rows_before_it(threads: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_is_raised_after_the_preceding_rows(threads: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "TABLE_PIECE_ROWS_MAX", 4)
     vectors = [[n, 0.5] if n != 15 else [1.0] for n in range(23)]
     seen = 0
@@ -216,7 +216,7 @@ def test_a_fault_is_told_after_the_rows_before_it(threads: int, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("kind", ["file", "stream", "packed"])
-def test_tables_of_arrow(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arrow_files(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "TABLE_PIECE_ROWS_MAX", 4)
     table, sink = pa.table(PEOPLE), pa.BufferOutputStream()
     options = pa.ipc.IpcWriteOptions(compression="lz4" if kind == "packed" else None)
@@ -227,7 +227,7 @@ def test_tables_of_arrow(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _read(PLAIN, files) == _read(PLAIN, _parquet(**PEOPLE))
 
 
-def test_a_table_of_arrow_that_points_beyond_its_end_is_refused() -> None:
+def test_arrow_file_with_out_of_bounds_offsets_is_rejected() -> None:
     table = pa.table({"id": [1, 2], "vector": [[1.0, 2.0], [3.0, 4.0]], "name": ["abcde", "fg"]})
     sink = pa.BufferOutputStream()
     with pa.ipc.new_file(sink, table.schema) as writer:
@@ -276,8 +276,8 @@ def test_arrays_of_structs() -> None:
         assert {name: found[name] for name in expected} == expected
 
 
-def test_elements_that_are_null() -> None:
-    """Only where the schema lets them; what structs leave out is null, too."""
+def test_null_elements() -> None:
+    """Allowed only if the schema says so; omitted struct sub-fields are null too."""
     params = {"max_capacity": "4", "max_length": "8", "dim": "2"}
     parts = [
         FieldSchema(0, f"parts[{name}]", kind, element_type=element, element_nullable=name != "n", type_params=params)

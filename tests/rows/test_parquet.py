@@ -1,4 +1,4 @@
-"""Parquet files are read in small steps, by several threads, and hold the same as if read at once."""
+"""Reading Parquet in small steps on several threads gives the same rows as reading it at once."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ COLUMNS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("name", COLUMNS)
-def test_every_type_comes_whole_in_small_steps(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_type_is_read_correctly_in_small_steps(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STEP_BYTES", 64)
     sink = pa.BufferOutputStream()
     pq.write_table(pa.table({"column": COLUMNS[name]}), sink, row_group_size=20)

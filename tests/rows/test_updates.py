@@ -1,4 +1,4 @@
-"""Partial changes of fields and conditions on rows, against plain Python."""
+"""Partial field updates and write conditions, checked against plain Python."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_a_vector_of_a_list_is_replaced(seed: int) -> None:
     assert found.values.to_pylist() == [row.tobytes() for row in rows]
 
 
-def test_a_place_that_is_not_there_is_refused() -> None:
+def test_out_of_range_index_is_rejected() -> None:
     field = FieldSchema(100, "f", DataType.ARRAY, element_type=DataType.INT64, type_params={"max_capacity": "9"})
     kind, keys = arrow_type(DataType.ARRAY, DataType.INT64), Column(np.array([5, 6]))
     current, operand = pa.array([[1, 2], [1]], kind), Column(pa.array([[9], [9]], kind))
@@ -97,7 +97,7 @@ def value(chance: random.Random, depth: int) -> Any:
 
 
 def put(document: Any, steps: list[Any], new: Any) -> Any:
-    """What is meant; None where the path leads nowhere."""
+    """The reference update; returns None if the path does not exist."""
     made = at = deepcopy(document)
     for number, step in enumerate(steps):
         is_last = number + 1 == len(steps)
@@ -136,7 +136,7 @@ def test_a_value_is_put_into_a_document(seed: int) -> None:
         assert json.loads(found.values[0].as_py()) == expected
 
 
-def test_what_is_not_on_the_path_stays_as_written() -> None:
+def test_json_outside_the_path_keeps_its_formatting() -> None:
     current = Column(
         pa.array([b'{"n": 1.10, "big": 123456789012345678901234567890, "l": [1e2, 2]}'], pa.large_binary())
     )
@@ -147,7 +147,7 @@ def test_what_is_not_on_the_path_stays_as_written() -> None:
 @pytest.mark.parametrize(
     "path", ["", "a", '["a"', "[a]", "[-1]", "[01]", '["a"] [1]', '["a"].b', '["\\x"]', "[1]" * 65]
 )
-def test_what_is_no_path_is_refused(path: str) -> None:
+def test_invalid_json_paths_are_rejected(path: str) -> None:
     with pytest.raises(BadParameterError, match="is not a valid JSON path"):
         json_steps(path)
 
@@ -156,7 +156,7 @@ def test_what_is_no_path_is_refused(path: str) -> None:
 @pytest.mark.parametrize("missing", MissingRow)
 @pytest.mark.parametrize("comparison", Comparison)
 @pytest.mark.parametrize("seed", range(12))
-def test_a_condition_chooses_rows_one_by_one(missing: MissingRow, comparison: Comparison, seed: int) -> None:
+def test_condition_is_evaluated_per_row(missing: MissingRow, comparison: Comparison, seed: int) -> None:
     chance = random.Random(seed)
     count = chance.randrange(1, 7)
     edge = [-(1 << 63), -1, 0, 1, (1 << 63) - 1]

@@ -1,4 +1,4 @@
-"""Whatever JSON may hold at a field becomes a column, or is refused by name."""
+"""Any JSON value for a field either becomes a column or is rejected with the field's name."""
 
 from __future__ import annotations
 

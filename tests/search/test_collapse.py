@@ -1,4 +1,4 @@
-"""Hits of elements as hits of rows, against rows scored one by one."""
+"""Collapsing element hits into row hits, checked against a per-row reference."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def hits_of(queries: list[Found], *, larger: bool) -> Hits:
 
 @given(st.lists(FOUND, min_size=1, max_size=3), st.sampled_from([MAX, SUM, AVERAGE]), st.integers(0, 3), st.booleans())
 @settings(max_examples=300)
-def test_rows_of_elements(queries: list[Found], strategy: str, top: int, larger: bool) -> None:
+def test_element_hits_collapse_to_rows(queries: list[Found], strategy: str, top: int, larger: bool) -> None:
     rows = collapsed(hits_of(queries, larger=larger), Collapse(strategy, top), larger_is_better=larger)
     expected: list[list[tuple[int, float]]] = []
     for found in queries:

@@ -1,4 +1,4 @@
-"""Facets against buckets that are made of dictionaries, hit by hit."""
+"""Facets, checked against buckets built from dicts."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def compared(order: tuple[OrderKey, ...], value_of: Any) -> Any:
 
 
 def plain_buckets(rows: list[Row], found: list[BoundLevel]) -> list[Any]:
-    """Nested lists: key, count, metrics, shown hits, buckets below."""
+    """Return nested lists of key, count, metrics, top hits and sub-buckets."""
     if not found:
         return []
     level, *below = found
@@ -154,7 +154,7 @@ def test_buckets(queries: list[list[Row]], asked: list[BoundLevel]) -> None:
     assert nested(buckets_of(hits, asked), len(queries)) == expected
     if len(asked) > 1:
         return
-    # In the groups of the only level, as grouped searches bring them, the buckets are there already.
+    # With a single level, a grouped search already yields the buckets as its groups.
     codes = np.unique([str([row[one] for one in asked[0].key_ids]) for row in rows], return_inverse=True)[1]
     places = queries_of([hits], len(queries))
     together = gathered(places * (len(rows) + 1) + codes)[0] if rows else codes

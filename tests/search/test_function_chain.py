@@ -1,4 +1,4 @@
-"""Function chains against the same steps in plain Python, hit by hit."""
+"""Function chains, checked against the same steps in plain Python."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def plainly(rows: list[Row], steps: list[Any]) -> list[Row]:
                 if then:
                     rows = sorted(rows, key=lambda row, then=then: row[then])  # type: ignore[misc]
                 some = [row for row in rows if row[column] is not None]
-                # Equal ones stay as they are in either direction.
+                # The sort is stable in both directions.
                 some = sorted(some[::-1] if descending else some, key=lambda row, column=column: row[column])  # type: ignore[misc]
                 rows = (some[::-1] if descending else some) + [row for row in rows if row[column] is None]
     return rows

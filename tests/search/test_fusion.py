@@ -1,4 +1,4 @@
-"""Fusion against one that walks hit by hit: every ranker, every normalisation, grouped or not."""
+"""Fusion, checked against a per-hit reference for every ranker and normalisation, with and without groups."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def keys_column(keys: list[int], text: bool) -> Column:
 
 
 def hits_of(answers: list[Answer], metric: Metric, text: bool, grouped: bool) -> tuple[Hits, list[list[int]]]:
-    """One search's hits, and for each query its keys in order."""
+    """Return one search's hits, and each query's keys in order."""
     ordered = [sorted(one, key=lambda key: (one[key] * (-1 if metric.larger_is_better else 1), key)) for one in answers]
     flat = [key for keys in ordered for key in keys]
     groups = [group_of(key) for key in flat]
@@ -57,7 +57,7 @@ def hits_of(answers: list[Answer], metric: Metric, text: bool, grouped: bool) ->
     ), ordered
 
 
-# --- the dumb one ---------------------------------------------------------------------------------------------------
+# --- reference implementation ---
 def normal(score: float, metric: Metric) -> float:
     if metric is Metric.COSINE:
         return (1 + score) / 2
@@ -179,7 +179,7 @@ def test_fusion(data: Any, searches: int, queries: int, text: bool) -> None:
 
 @given(st.data(), st.integers(1, 3), st.integers(1, 3), st.sampled_from([MAX, SUM, AVERAGE]))
 def test_fusion_in_groups(data: Any, searches: int, size: int, scorer: str) -> None:
-    # Powers of two: sums are exact whatever their order, so ties are ties for both.
+    # Powers of two sum exactly in any order, so both implementations see the same ties.
     metrics = [data.draw(st.sampled_from([Metric.IP, Metric.L2])) for _ in range(searches)]
     ranker = Weighted(tuple(data.draw(st.sampled_from([0.25, 0.5, 1.0])) for _ in range(searches)))
     metrics = [metrics[0]] * searches
@@ -192,7 +192,7 @@ def test_fusion_in_groups(data: Any, searches: int, size: int, scorer: str) -> N
     scores = fused_one(ranker, [orders[0] for _, orders in made], [one[0] for one in answers], metrics)
     order = sorted(scores, key=lambda key: (sign * scores[key], key))
     expected = in_groups(order, scores, size, scorer, sign)
-    if scorer == AVERAGE:  # thirds are not exact: groups as close as that may change places
+    if scorer == AVERAGE:  # thirds are inexact, so nearly tied groups may swap
         assert sorted(fused.keys.values.tolist()) == sorted(expected)
     else:
         assert fused.keys.values.tolist() == expected

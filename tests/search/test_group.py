@@ -1,4 +1,4 @@
-"""Grouped search against a plain one: score every row, walk them best first, fill the groups."""
+"""Grouped search, checked against a reference that scores every row and fills groups best first."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ Row = dict[str, Any]
 
 
 def value_of(row: Row, kind: str) -> Any:
-    """What the row is grouped by."""
+    """Return the row's group value."""
     if not kind.startswith("json"):
         return row[kind]
     value = row["json"].get("k")
@@ -125,7 +125,7 @@ def python_groups(hits: Hits) -> list[Any]:
 
 
 def expected_groups(rows: list[Row], query: float, kind: str) -> list[tuple[Any, list[tuple[float, int]]]]:
-    """All groups of one query in order, all members of each in order; of equal keys the nearest row."""
+    """Return one query's groups in order, each with its members in order; of duplicate keys, the nearest row counts."""
     nearest: dict[int, tuple[float, Any]] = {}
     for row in rows:
         distance = float((np.float32(query) - np.float32(row["at"])) ** 2)
@@ -138,7 +138,7 @@ def expected_groups(rows: list[Row], query: float, kind: str) -> list[tuple[Any,
 
 
 def a_row(key_count: int) -> st.SearchStrategy[Row]:
-    """Keys from 0 on."""
+    """Draw a row with a key in [0, key_count)."""
     return choices(
         {
             "key": range(key_count),
@@ -152,7 +152,7 @@ def a_row(key_count: int) -> st.SearchStrategy[Row]:
 
 
 def distinct_rows(count: int) -> st.SearchStrategy[list[Row]]:
-    """Distinct keys, and a distance of its own for each row, so that one segment's cut is never among equals."""
+    """Draw rows with distinct keys and distances, so that a segment's top k never ends in a tie."""
     return st.lists(a_row(100), max_size=count, unique_by=lambda row: row["key"]).map(
         lambda rows: [{**row, "at": row["at"] + number / 64} for number, row in enumerate(rows)]
     )
@@ -193,15 +193,16 @@ def test_one_segment(data: Any, kind: str, k: int, size: int, strict: bool, offs
 @pytest.mark.slow
 @settings(max_examples=150)
 @given(st.data(), st.sampled_from(["number", "truth", "name"]), st.integers(1, 6), st.integers(1, 3), st.booleans())
-def test_groups_that_are_known_are_left_out(data: Any, kind: str, k: int, size: int, apart: bool) -> None:
-    """From a first look at one row on, over rows of few groups whose keys may repeat, all queries at once or each kind
-    of them apart."""
+def test_known_groups_are_excluded_from_later_passes(data: Any, kind: str, k: int, size: int, apart: bool) -> None:
+    """Starts from a first pass of one row, over few groups with duplicate keys, with queries batched together or by
+    kind.
+    """
     rows = data.draw(st.lists(a_row(61), min_size=1, max_size=60))
     rows = [{**row, "at": row["at"] + number / 64} for number, row in enumerate(rows)]
     grouping = msgspec.structs.replace(GROUPINGS[kind], size=size, is_strict=True)
     queries = [-19.375, -9.375, 0.25, 12.125]
     expected = [expected_groups(rows, query, kind)[:k] for query in queries]
-    kept = sealed(rows)  # It knows its groups when it is asked again.
+    kept = sealed(rows)  # The segment caches its groups for the next search.
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(segment_search, "FIRST_K_MIN", 1)
         patch.setattr(segment_search, "FIRST_ROWS_PER_HIT", 0)
@@ -214,13 +215,13 @@ def test_groups_that_are_known_are_left_out(data: Any, kind: str, k: int, size: 
 @pytest.mark.slow
 @settings(max_examples=60)
 @given(st.data(), st.sampled_from(list(GROUPINGS)), st.integers(1, 3))
-def test_groups_that_are_asked_for(data: Any, kind: str, k: int) -> None:
-    """Those that were found near one place, from another one."""
+def test_search_restricted_to_given_groups(data: Any, kind: str, k: int) -> None:
+    """The groups come from a search at another position."""
     rows = data.draw(distinct_rows(30).filter(len))
     grouping = msgspec.structs.replace(GROUPINGS[kind], size=2, is_strict=True)
     wanted = [value for value, _ in expected_groups(rows, -9.375, kind)[:k]]
     expected = [best for value, best in expected_groups(rows, 12.125, kind) if value in wanted]
-    kept = sealed(rows)  # It knows its groups when it is asked again.
+    kept = sealed(rows)  # The segment caches its groups for the next search.
     for segment in (segment_of(rows), kept, kept):
         groups = search([segment], asked(grouping, k, [-9.375])).groups
         assert groups is not None
@@ -230,8 +231,10 @@ def test_groups_that_are_asked_for(data: Any, kind: str, k: int) -> None:
 
 
 def test_few_groups_are_found_without_ranking_every_row() -> None:
-    """Three groups, each around a place of its own, and more wanted than there are. Threads look at the groups of
-    all rows."""
+    """There are three separate clusters, and more groups are requested.
+
+    Group values of all rows are computed on a thread.
+    """
     base = {"truth": True, "name": "a", "json": {}}
     rows = [{**base, "key": key, "at": 100.0 * (key % 3) + key / 1000, "number": key % 3} for key in range(9000)]
     looked_at, on_threads = [], list[str]()
@@ -260,8 +263,8 @@ def test_few_groups_are_found_without_ranking_every_row() -> None:
     assert "_asked_on" in on_threads
 
 
-def test_looks_on_until_there_are_enough(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A far group behind thousands of near rows of one; with a first look at a single row."""
+def test_search_widens_until_enough_groups_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A distant group lies behind thousands of near rows of one group, and the first pass fetches one row."""
     monkeypatch.setattr(segment_search, "FIRST_K_MIN", 1)
     base = {"truth": True, "name": "a", "json": {}}
     rows = [{**base, "key": key, "at": key / 1000, "number": 1} for key in range(3000)]
@@ -288,7 +291,7 @@ def test_blocks_of_queries_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.slow
 @given(st.data(), st.sampled_from(list(GROUPINGS)), st.integers(1, 3), st.integers(1, 3))
 def test_segments_merge_to_the_best_groups(data: Any, kind: str, k: int, size: int) -> None:
-    """Keys may repeat, in one segment and across; the groups are those of the nearest row of each key."""
+    """Keys may repeat within and across segments; each key's nearest row determines its group."""
     parts = [data.draw(distinct_rows(12)) for _ in range(3)]
     number = 0
     for part in parts:
@@ -301,7 +304,7 @@ def test_segments_merge_to_the_best_groups(data: Any, kind: str, k: int, size: i
     if not filled:
         return
     hits = merge_searched([search([segment_of(part)], read) for part in filled], read.vector)
-    # Parts cut to k groups: with as many groups as there are, nothing is cut and the answer is exact.
+    # Each part is cut to k groups; with k at least the group count, the result is exact.
     exact = asked(grouping, 50, [0.3])
     assert exact.vector is not None
     uncut = search([segment_of(part, number) for number, part in enumerate(filled, 1)], exact)
@@ -317,7 +320,7 @@ def test_segments_merge_to_the_best_groups(data: Any, kind: str, k: int, size: i
 
 
 def test_strict_cast_refuses_other_types(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where they are found, though the groups of all rows are known."""
+    """The error occurs only if such a row is a hit, although the groups of all rows are known."""
     monkeypatch.setattr(segment_search, "FIRST_K_MIN", 1)
     base = {"truth": True, "name": "a", "number": 1}
     rows = [{**base, "key": key, "at": float(key), "json": {"k": key // 4}} for key in range(100)]

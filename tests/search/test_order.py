@@ -1,4 +1,4 @@
-"""Hits in the order of fields and of JSON, against Python's own sort."""
+"""Ordering hits by fields and JSON paths, checked against Python's sort."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def nullable(cells: list[int | None]) -> Column:
 
 
 def hits_of(queries: list[list[Row]], *, in_groups: bool) -> Hits:
-    """Hits that are numbered as they stand."""
+    """Return hits numbered by their position."""
     rows = [row for query in queries for row in query]
     numbers, groups = [row["number"] for row in rows], [row["group"] for row in rows]
     return Hits(
@@ -57,7 +57,7 @@ def hits_of(queries: list[list[Row]], *, in_groups: bool) -> Hits:
 
 
 def place_of(row: Row, key: OrderKey) -> tuple[Any, ...] | None:
-    """What the row is ordered by; None for null."""
+    """Return the row's sort key, or None for null."""
     value = row["number"] if key.field_id == NUMBER else row["json"].get(key.path[0])
     if key.path[1:]:
         value = value[0] if value else None
@@ -67,11 +67,11 @@ def place_of(row: Row, key: OrderKey) -> tuple[Any, ...] | None:
 
 
 def plainly_ordered(blocks: list[list[int]], rows: list[Row], order: list[OrderKey]) -> list[int]:
-    """Blocks of hits by their first one: sorted once for each key, the last one first."""
+    """Order blocks of hits by their first hit, with one stable sort per key, last key first."""
     for key in reversed(order):
         nulls = [block for block in blocks if place_of(rows[block[0]], key) is None]
         others = [block for block in blocks if place_of(rows[block[0]], key) is not None]
-        # A stable sort in the other direction: equal ones must not change places.
+        # A descending sort must also be stable.
         others = others[::-1] if key.descending else others
         others.sort(key=lambda block, key=key: place_of(rows[block[0]], key))  # type: ignore[misc]
         others = others[::-1] if key.descending else others
@@ -104,6 +104,6 @@ def test_hits_are_ordered_query_by_query(queries: list[list[Row]], order: list[O
     assert found.counts.tolist() == hits.counts.tolist()
 
 
-def test_no_hits_have_an_order() -> None:
+def test_empty_hits_can_be_ordered() -> None:
     nothing = msgspec.structs.replace(hits_of([[], []], in_groups=False), fields={})
     assert ordered_hits(nothing, [OrderKey(NUMBER)]).counts.tolist() == [0, 0]

@@ -46,7 +46,7 @@ _DTYPES = {100: "i8", 101: "i8", 103: "f4", 104: "?"}
 
 
 def column(rows: list[Row], field_id: int) -> Column:
-    """One field of the rows."""
+    """Return one field of the rows."""
     cells = [row[field_id] for row in rows]
     valid = np.array([cell is not None for cell in cells], np.bool_)
     mask = None if valid.all() else valid
@@ -56,7 +56,7 @@ def column(rows: list[Row], field_id: int) -> Column:
 
 
 def cells_of(found: Column) -> list[Any]:
-    """The values with None for null."""
+    """Return the values, with None for null."""
     values = found.values.tolist() if isinstance(found.values, np.ndarray) else found.values.to_pylist()
     if found.valid is None:
         return list(values)
@@ -64,13 +64,13 @@ def cells_of(found: Column) -> list[Any]:
 
 
 class Rows:
-    """What the aggregation asks of a reader."""
+    """The part of a segment reader that aggregation uses."""
 
     def __init__(self, rows: list[Row]) -> None:
         self._rows = rows
 
     def column(self, field_id: int) -> Column:
-        """A whole field."""
+        """Return all values of a field."""
         return column(self._rows, field_id)
 
 
@@ -82,7 +82,7 @@ ORDERS = st.lists(
 
 
 def plainly_ordered(rows: list[Row], order: list[OrderKey]) -> list[Row]:
-    """By comparing two rows at a time."""
+    """Sort by pairwise comparison."""
 
     def compare(left: Row, right: Row) -> int:
         for key in order:
@@ -153,7 +153,7 @@ GROUPS = st.lists(st.sampled_from([101, 102, 104]), max_size=2, unique=True)
 
 
 def plain_aggregate(one: Aggregate, rows: list[Row]) -> Any:
-    """One aggregate of one group."""
+    """Compute one aggregate of one group."""
     if not one.field_id:
         return len(rows)
     values = [row[one.field_id] for row in rows if row[one.field_id] is not None]
@@ -175,7 +175,7 @@ def plain_aggregate(one: Aggregate, rows: list[Row]) -> Any:
 
 
 def plain_groups(rows: list[Row], aggregation: Aggregation) -> dict[tuple[Any, ...], list[Any]]:
-    """Each group's aggregates."""
+    """Compute each group's aggregates."""
     groups: dict[tuple[Any, ...], list[Row]] = {} if aggregation.group_field_ids else {(): []}
     for row in rows:
         groups.setdefault(tuple(row[field_id] for field_id in aggregation.group_field_ids), []).append(row)
@@ -207,7 +207,7 @@ def test_groups(
     assert set(got) == set(expected)
     for key, values in expected.items():
         for one, result, value in zip(aggregates, got[key], values, strict=True):
-            # The order in which large numbers are added up decides what is left of the small ones.
+            # The summation order of large numbers affects how much of the small ones survives.
             added = [abs(row[one.field_id]) for row in rows if one.function == "avg" and row[one.field_id] is not None]
             assert result == pytest.approx(value, abs=1e-12 + 1e-15 * sum(added))
     assert found.read_timestamp == 7

@@ -1,4 +1,4 @@
-"""Segments are worked on side by side while cores are free, and one after another when others want them."""
+"""Segments are searched concurrently while cores are free, and sequentially under contention."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from elanus.search.parallel import Lanes
 
 
 async def turns(count: int) -> None:
-    """So many turns of the event loop."""
+    """Yield to the event loop `count` times."""
     for _ in range(count):
         await asyncio.sleep(0)
 
 
 class Cores:
-    """Counts the steps that are under way."""
+    """Counts the steps in flight."""
 
     def __init__(self, cores: int) -> None:
         self.lanes = Lanes(cores)
@@ -42,7 +42,7 @@ def test_reads_share_the_cores_and_keep_the_order(cores: int, reads: int) -> Non
     asyncio.run(scenario())
 
 
-def test_a_read_gives_its_further_cores_to_those_that_come() -> None:
+def test_read_gives_up_extra_cores_to_new_reads() -> None:
     async def scenario() -> None:
         machine = Cores(4)
         long = asyncio.ensure_future(machine.lanes.each([1] * 40, machine.step))
@@ -56,7 +56,7 @@ def test_a_read_gives_its_further_cores_to_those_that_come() -> None:
     asyncio.run(scenario())
 
 
-def test_light_work_is_done_in_place() -> None:
+def test_cheap_work_runs_inline() -> None:
     async def scenario() -> None:
         tasks = set()
 
@@ -89,7 +89,7 @@ def test_an_error_ends_the_read(broken: int) -> None:
     asyncio.run(scenario())
 
 
-def test_lanes_that_are_not_needed_are_no_fault() -> None:
+def test_unused_lanes_report_no_error() -> None:
     async def scenario() -> list[object]:
         reported: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, fault: reported.append(fault))

@@ -1,4 +1,4 @@
-"""A search of words in several segments at once finds what a search of one segment after the other finds."""
+"""Full-text search over several segments at once matches searching them one by one."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ SEEN = Visibility(1 << 60)
 
 
 def counts_of(words: np.ndarray) -> bytes:
-    """A text as the counts of its words."""
+    """Encode a text as its term frequencies."""
     found, counts = np.unique(words, return_counts=True)
     return np.column_stack((found.astype("<u4"), counts.astype("<f4").view("<u4"))).tobytes()
 
 
 @cache
 def segments(metric: Metric) -> tuple[SealedSegment, ...]:
-    """Four, of which each holds half of the keys of the one before, with other texts. Many score alike."""
+    """Return four segments, each reusing half of the previous one's keys with other texts. Many scores tie."""
     chance, found = np.random.default_rng(4), []
     for number in range(4):
         drawn = [np.minimum(chance.exponential(6, chance.integers(0, 12)), WORDS - 1).astype(int) for _ in range(ROWS)]
@@ -82,7 +82,7 @@ def searched(metric: Metric, read: ShardRead) -> Hits:
     filter=st.sampled_from(["", "value < 7", "id == 60", "value > 100"]),
     how=st.sampled_from([{}, {"radius": 1.5}, {"radius": 0.5, "range_filter": 2.0}, {"drop_ratio_search": 0.4}]),
 )
-def test_segments_at_once_and_one_by_one(
+def test_combined_search_matches_per_segment_search(
     metric: Metric, words: set[int], k: int, filter: str, how: dict[str, float]
 ) -> None:
     ranged = {name: value for name, value in how.items() if name != "drop_ratio_search"}

@@ -1,4 +1,4 @@
-"""Reduction and execution against twins that sort rows one by one, and the mask cache against no cache."""
+"""Result merging and execution checked against row-by-row references, and the mask cache against no cache."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_hits_are_merged_as_if_sorted_one_by_one(
 @given(
     st.lists(st.lists(st.tuples(st.integers(0, 8), st.integers(1, 50)), max_size=6), min_size=1, max_size=4), st.data()
 )
-def test_rows_are_merged_newest_first_of_a_key(parts: Any, data: st.DataObject) -> None:
+def test_merged_rows_keep_newest_version_of_each_key(parts: Any, data: st.DataObject) -> None:
     strings, limit = data.draw(st.booleans()), data.draw(st.integers(-1, 5))
     found = [
         Found(
@@ -115,7 +115,7 @@ STEPS = st.lists(
 @pytest.mark.slow
 @pytest.mark.parametrize("strings", [False, True])
 @given(parts=ROWS, steps=STEPS)
-def test_cached_masks_give_what_fresh_ones_give(strings: bool, parts: list[list[int]], steps: list[Any]) -> None:
+def test_cached_masks_match_fresh_ones(strings: bool, parts: list[list[int]], steps: list[Any]) -> None:
     schema = schema_of(strings)
     growing = GrowingSegment(1, schema)
     for number, part in enumerate(parts, 1):
@@ -141,7 +141,7 @@ def test_cached_masks_give_what_fresh_ones_give(strings: bool, parts: list[list[
 @pytest.mark.slow
 @given(parts=ROWS, sealed=st.integers(0, 4), k=st.integers(1, 20), query=st.integers(0, 15))
 def test_a_search_finds_the_nearest_distinct_keys(parts: list[list[int]], sealed: int, k: int, query: float) -> None:
-    query += 0.25  # No two keys are equally far: which of those a cut leaves out is open.
+    query += 0.25  # Avoids ties, whose order at the limit is unspecified.
     schema = schema_of(False)
     readers: list[Any] = []
     for number, part in enumerate(parts, 1):

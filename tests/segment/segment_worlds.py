@@ -47,7 +47,7 @@ def deletes_of(numbers: list[int], timestamp: int, partition_id: int, strings: b
 
 
 def sealed_of(data: SegmentData, schema: CollectionSchema, segment_id: int, partition_id: int) -> SealedSegment:
-    """The rows after a trip through their files."""
+    """Write the rows to segment files and open them again."""
     files = encode_segment(data, schema)
     vectors = {
         field: HeldFile(VectorFile(open_vectors(b"".join(one), "v"), b"")) for field, one in files.vectors.items()

@@ -1,4 +1,4 @@
-"""A read that is under way while its field is dropped goes on with what it began with."""
+"""A read in flight keeps working when its field is dropped."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NEWER = msgspec.structs.replace(SCHEMA.without({BITS.field_id}), version=SCHEMA.
 
 
 @pytest.mark.parametrize("is_sealed", [False, True])
-def test_its_vectors_are_still_searched(is_sealed: bool) -> None:
+def test_open_reader_still_searches_dropped_vector_field(is_sealed: bool) -> None:
     growing = GrowingSegment(1, SCHEMA)
     values = np.array([[1], [2], [3]], np.uint8)
     growing.append(Batch(3, {100: Column(np.arange(3)), 101: Column(values)}), np.ones(3, np.int64), 5, Position(1, 1))

@@ -1,4 +1,4 @@
-"""Who leaves a full disk: what is asked for stays near, whatever else passes by."""
+"""Eviction policy: frequently used files stay resident, even during large scans."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from elanus.segment.cache.eviction import IDLE_S, Usage, next_to_leave
 
 @dataclass(eq=False)
 class File:
-    """One that takes room."""
+    """A cached file."""
 
     collection_id: int
     size_bytes: int = 10
@@ -23,7 +23,7 @@ class File:
 
 
 class Disk:
-    """Files that are asked for one after the other, each for a moment."""
+    """Simulates a cache whose files are accessed one at a time."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -53,7 +53,7 @@ def test_a_collection_that_does_not_fit_keeps_most_of_what_fits(pause_s: float) 
     assert disk.hits[1] >= 29 * 9, "all but one place of ten are hits in every round"
 
 
-def test_what_is_asked_for_often_takes_the_place_of_what_is_passed_by() -> None:
+def test_frequently_used_files_replace_scanned_ones() -> None:
     disk, files = Disk(100), [File(1) for _ in range(40)]
     disk.ask(files * 3)
     often = files[20:25]
@@ -76,7 +76,7 @@ def test_a_large_collection_does_not_push_out_small_ones() -> None:
     assert all(disk.hits[number] == 10 for number in range(1, 21))
 
 
-def test_what_nobody_has_asked_for_in_a_long_time_goes_first() -> None:
+def test_long_idle_files_are_evicted_first() -> None:
     disk = Disk(100)
     forgotten, used = File(1), [File(2) for _ in range(9)]
     disk.ask([forgotten, *used])
@@ -91,7 +91,7 @@ def test_what_nobody_has_asked_for_in_a_long_time_goes_first() -> None:
         st.tuples(st.integers(1, 3), st.integers(1, 50), st.booleans(), st.integers(0, 2000)), min_size=1, max_size=12
     )
 )
-def test_one_leaves_whenever_one_may(drawn: list[tuple[int, int, bool, int]]) -> None:
+def test_a_victim_is_found_whenever_any_file_is_evictable(drawn: list[tuple[int, int, bool, int]]) -> None:
     files = [File(collection_id, size, Usage(float(last_s))) for collection_id, size, _, last_s in drawn]
     free = [file for file, (_, _, may, _) in zip(files, drawn, strict=True) if may]
     found = next_to_leave(files, lambda file: file in free, 2000.0)

@@ -1,5 +1,7 @@
-"""Files that come and go while segments are read: whoever reads finds what was written, the limit holds, and all work
-ends. Each rule of `segment.file_cache` is a switch whose breaking is found."""
+"""The file cache under concurrent reads and eviction: reads are correct, the limit holds, and nothing deadlocks.
+
+Each rule of `segment.cache.file_cache` has a mutant that must be detected.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ LASTS_S_MAX = 20.0
 
 
 class Lending(MemoryObjectStore):
-    """A disk on which nothing is left of a copy that was given back, whoever still looks at it."""
+    """A store that overwrites a file's bytes when it is unpinned, even if a reader still holds them."""
 
     lent_bytes_max = LIMIT
 
@@ -47,7 +49,7 @@ class Lending(MemoryObjectStore):
 
 
 class Reader:
-    """Reads some files of a segment, one after the other, and looks at all of them at the end."""
+    """Reads some files of a segment in turn, and verifies them all at the end."""
 
     def __init__(self, files: list[NearFile[memoryview]], chance: random.Random) -> None:
         self._files = files
@@ -109,7 +111,7 @@ def test_a_segment_larger_than_the_limit_is_read_alone(seed: int) -> None:
 
 
 class Hasty(FileCache):
-    """Rule 1: takes a file's room while it is read."""
+    """Breaks rule 1: evicts a file while it is being read."""
 
     def _remove(self, file: NearFile[Any]) -> None:
         works, file.files.works = file.files.works, set()
@@ -118,7 +120,7 @@ class Hasty(FileCache):
 
 
 class Clinging(FileCache):
-    """Rule 2: what has missed a file keeps its segment while it waits for room."""
+    """Breaks rule 2: a read that missed keeps its segment pinned while it waits for space."""
 
     def end(self, files: ShelvedFiles, going: Any) -> None:
         if all(file.value is not None for file in files.all):
@@ -126,7 +128,7 @@ class Clinging(FileCache):
 
 
 class Loose(FileCache):
-    """Rule 3: a file may leave as soon as it is here."""
+    """Breaks rule 3: a file may be evicted as soon as it arrives."""
 
     async def bring(self, files: ShelvedFiles, wanted: Any, **named: Any) -> Any:
         going = await super().bring(files, wanted, **named)
@@ -139,7 +141,7 @@ class Loose(FileCache):
 
 
 class Jostling(FileCache):
-    """Rule 4: two make room at once, each for itself."""
+    """Breaks rule 4: two reads free space concurrently."""
 
     async def _make_room(self, wanted: Any) -> None:
         self._line.release()
@@ -149,7 +151,7 @@ class Jostling(FileCache):
 
 
 class Refusing(FileCache):
-    """Rule 5: waits for ever for what is more than the limit."""
+    """Breaks rule 5: waits forever for more space than the limit."""
 
     async def _make_room(self, wanted: Any) -> None:
         await super()._make_room(wanted)
@@ -158,7 +160,7 @@ class Refusing(FileCache):
 
 
 @pytest.mark.parametrize("kind", [Hasty, Clinging, Loose, Jostling, Refusing])
-def test_a_rule_switched_off_is_found(kind: type[FileCache]) -> None:
+def test_disabled_rule_is_detected(kind: type[FileCache]) -> None:
     def fails(seed: int) -> bool:
         try:
             store = run(lambda runtime: bounded(world(runtime, seed, kind, LIMIT // FILES)), seed)
@@ -172,12 +174,12 @@ def test_a_rule_switched_off_is_found(kind: type[FileCache]) -> None:
 
 
 async def bounded(playing: Any) -> Any:
-    """Work that ends at all has ended by then."""
+    """Await with a timeout that any terminating run meets."""
     async with asyncio.timeout(LASTS_S_MAX):
         return await playing
 
 
-def test_what_was_asked_for_and_is_away_says_so() -> None:
+def test_accessing_non_resident_file_raises() -> None:
     async def scenario(runtime: Runtime) -> None:
         files = ShelvedFiles(FileCache(runtime, MemoryObjectStore()), 1)
         file = files.add(FileRef("a", 1, 0), opened)
@@ -188,11 +190,11 @@ def test_what_was_asked_for_and_is_away_says_so() -> None:
 
 
 @pytest.mark.parametrize("kind", [Lending, MemoryObjectStore])
-def test_what_a_file_was_opened_as_ends_with_its_segment(kind: type[MemoryObjectStore]) -> None:
-    """At once: a server at rest may not look for cycles for hours."""
+def test_opened_file_is_freed_with_its_segment(kind: type[MemoryObjectStore]) -> None:
+    """It must not depend on the cycle collector, which an idle server may not run for hours."""
 
     class Opened:
-        """Stands for memory. Refers to its segment's files, as what real segments have does."""
+        """Represents memory, and refers back to its segment's files as real objects do."""
 
         def __init__(self, files: ShelvedFiles) -> None:
             self.files = files
@@ -224,7 +226,7 @@ def test_what_a_file_was_opened_as_ends_with_its_segment(kind: type[MemoryObject
 
 
 @pytest.mark.parametrize("kind", [Lending, MemoryObjectStore])
-def test_a_file_that_is_asked_for_while_its_segment_goes_leaves_again(kind: type[MemoryObjectStore]) -> None:
+def test_file_fetched_during_segment_release_is_evicted(kind: type[MemoryObjectStore]) -> None:
     async def scenario(runtime: Runtime) -> None:
         store = kind()
         await store.put("a", b"abc")
@@ -243,7 +245,7 @@ def test_a_file_that_is_asked_for_while_its_segment_goes_leaves_again(kind: type
     run(scenario)
 
 
-def test_a_loan_that_fails_is_not_given_back() -> None:
+def test_failed_pin_is_not_released() -> None:
     class Refusing(Lending):
         async def lend(self, file: FileRef) -> memoryview:
             raise StorageError("no answer")
@@ -262,7 +264,7 @@ def test_a_loan_that_fails_is_not_given_back() -> None:
     run(scenario)
 
 
-def test_a_file_that_cannot_be_opened_fails_whoever_waits_and_takes_no_room() -> None:
+def test_file_that_fails_to_open_fails_waiters_and_uses_no_space() -> None:
     async def scenario(runtime: Runtime) -> None:
         store = Lending()
         await store.put("a", b"abc")

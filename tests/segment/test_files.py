@@ -1,4 +1,4 @@
-"""Keys are found by sorted search as a dict finds them; files say what is wrong with them."""
+"""Primary key lookup checked against a dict, and the segment file formats with their corruption errors."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def _data(count: int = 4) -> SegmentData:
     return SegmentData(batch_of(list(range(count)), False), np.arange(count, dtype=np.uint64) + 1, None)
 
 
-def test_scalars_are_plain_parquet_under_the_users_names() -> None:
+def test_scalars_are_plain_parquet_with_user_field_names() -> None:
     files = encode_segment(_data(), schema_of(False))
     table = pq.read_table(pa.BufferReader(files.scalars))
     assert table.column_names == ["id", "name", "$timestamp"]

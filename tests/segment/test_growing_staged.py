@@ -1,4 +1,4 @@
-"""Rows that were written ahead are the rows that are appended, whatever came in between."""
+"""Staged rows match appended rows, whatever happens between staging and appending."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ SCHEMA = CollectionSchema(
 
 
 def batch_of(start: int, count: int) -> Batch:
-    """Rows that tell their numbers."""
+    """Return rows whose values encode their numbers."""
     keys = np.arange(start, start + count)
     return Batch(count, {100: Column(keys), 101: Column(np.repeat(keys[:, None], 4, axis=1).astype(np.float32))})
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_staged_rows_are_appended_rows(seed: int) -> None:
-    """Staged or not, staged and then not appended, or appended after others."""
+    """Covers unstaged rows, staged rows that are never appended, and staged rows appended after others."""
     random = np.random.default_rng(seed)
     segment, total = GrowingSegment(1, SCHEMA), 0
     for turn in range(1, 20):

@@ -1,5 +1,4 @@
-"""Interim indexes of growing segments: what a search through one sees is what an exact scan sees, and nearly all of it
-is found."""
+"""Interim indexes of growing segments have the visibility of an exact scan, and high recall."""
 
 from __future__ import annotations
 
@@ -79,7 +78,7 @@ class Grown:
     partition=st.sampled_from([None, 1, 2]),
     k=st.sampled_from([1, K, 100]),
 )
-def test_a_search_sees_through_it_what_a_scan_sees(
+def test_interim_index_has_same_visibility_as_scan(
     metric: Metric, before: int, after: int, deleted: list[int], at: int, partition: int | None, k: int
 ) -> None:
     grown = Grown()
@@ -102,8 +101,8 @@ def test_a_search_sees_through_it_what_a_scan_sees(
 
 
 @pytest.mark.parametrize("metric", METRICS)
-def test_itself_finds_old_and_new_rows_for_one_query_and_for_many(metric: Metric) -> None:
-    """Not behind the planner, which would rather scan so few rows; filters that leave only one side included."""
+def test_index_finds_indexed_and_newer_rows_for_any_batch_size(metric: Metric) -> None:
+    """Bypasses the planner, which would scan so few rows. Includes filters that pass only old or only new rows."""
     grown = Grown()
     grown.append(8)
     grown.build(metric)
@@ -119,7 +118,7 @@ def test_itself_finds_old_and_new_rows_for_one_query_and_for_many(metric: Metric
         assert recall_by_score(found, scores, reference_best(scores, K, metric, keep), metric) >= 0.95
 
 
-def test_an_older_reader_does_without_a_newer_head() -> None:
+def test_older_reader_ignores_newer_index() -> None:
     grown = Grown()
     grown.append(5)
     older = grown.segment.reader()
@@ -129,7 +128,7 @@ def test_an_older_reader_does_without_a_newer_head() -> None:
     assert grown.segment.reader().index(101) is not None
 
 
-def test_a_head_is_built_where_it_pays_and_by_one_at_a_time() -> None:
+def test_index_is_built_only_when_useful_and_one_at_a_time() -> None:
     small, large = (Vectors(np.ones((rows, 384), np.float32)) for rows in (5_000, 60_000))
     grown = Grown()
     heads = grown.segment.interim
@@ -147,7 +146,7 @@ def test_a_head_is_built_where_it_pays_and_by_one_at_a_time() -> None:
     assert heads.index(102, large) is None
 
 
-def test_a_head_is_extended_until_rows_are_twice_as_many() -> None:
+def test_index_is_extended_until_row_count_doubles() -> None:
     values = np.tile(values_of(20_000, 1), 12)
     first = build_head(Vectors(values[:9_000]), Metric.L2)
     assert first is not None
@@ -157,8 +156,8 @@ def test_a_head_is_extended_until_rows_are_twice_as_many() -> None:
     assert (most.row_count, most.sampled_count) == (20_000, 20_000)
 
 
-def test_a_head_is_built_anew_where_later_rows_are_unlike_the_first() -> None:
-    """Not before they are many: the ranges of the first say nothing on them."""
+def test_index_is_rebuilt_when_later_rows_drift() -> None:
+    """The rebuild waits until there are many such rows; the old quantization ranges do not fit them."""
     values = np.tile(values_of(20_000, 1), 12)
     values[12_000:] += 1000
     some, most = Vectors(values[:16_000]), Vectors(values)
@@ -172,7 +171,7 @@ def test_a_head_is_built_anew_where_later_rows_are_unlike_the_first() -> None:
     assert anew is None or anew.sampled_count == 20_000
 
 
-def test_none_is_built_where_codes_tell_nothing() -> None:
+def test_no_index_is_built_if_quantization_cannot_discriminate() -> None:
     values = np.tile(values_of(20_000, 1), 12)
     assert build_head(Vectors(values), Metric.L2) is not None
     assert build_head(Vectors(np.repeat(values[:1], 20_000, axis=0)), Metric.L2) is None
@@ -180,5 +179,5 @@ def test_none_is_built_where_codes_tell_nothing() -> None:
 
 
 def over(rows: int) -> CoarseCodes:
-    """A head over that many rows."""
+    """Return an interim index over `rows` rows."""
     return CoarseCodes(Vectors(np.ones((rows, 32), np.float32)), Metric.L2)

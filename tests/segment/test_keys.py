@@ -1,4 +1,4 @@
-"""Finding rows by key, with few and with many keys asked for."""
+"""Primary key lookup with few and many probes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from elanus.segment.pk_index import find_rows
 @pytest.mark.parametrize("count", [3, 1000])
 @pytest.mark.parametrize("spread", [10, 5000])
 def test_every_pair_of_equal_keys_is_found(count: int, spread: int) -> None:
-    """Most of the keys asked for may lie outside of those that there are."""
+    """Most probes may lie outside the stored key range."""
     random = np.random.default_rng(count + spread)
     keys, probes = np.sort(random.integers(0, 50, 80)), random.integers(-spread, spread, count)
     wanted, rows = find_rows(keys, probes)

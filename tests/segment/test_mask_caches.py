@@ -1,4 +1,4 @@
-"""Kept filter masks: whatever is inserted, deleted, flushed or outlived between two reads, the second sees it."""
+"""Cached filter masks reflect every insert, delete, flush and expiry between two reads."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ class World:
             self.expire_before = argument
 
     def found_once(self, text: str) -> list[int]:
-        """Keys by masks alone."""
+        """Return the matching keys, using masks only."""
         filter_ = parse_filter(text, SCHEMA)
         keys: list[int] = []
         for reader in (*self.sealed, self.growing.reader()):
@@ -99,7 +99,7 @@ class World:
         return keys
 
     def found(self, text: str, at: int) -> list[int]:
-        """Keys by both ways that reads take."""
+        """Return the matching keys, checking both read paths."""
         filter_ = parse_filter(text, SCHEMA)
         visibility = Visibility(at, None, (), self.expire_before)
         readers: list[SegmentReader] = [*self.sealed, *([self.growing.reader()] if self.growing.row_count else [])]
@@ -116,8 +116,8 @@ class World:
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(STEPS)
-def test_kept_masks_never_hide_a_change(steps: list[tuple[str, Any]]) -> None:
-    """Each filter is asked twice after each step, now and at an earlier time."""
+def test_cached_masks_are_never_stale(steps: list[tuple[str, Any]]) -> None:
+    """Each filter runs twice after each step, at the current and at an earlier timestamp."""
     world = World()
     for kind, argument in steps:
         world.step(kind, argument)
@@ -129,8 +129,8 @@ def test_kept_masks_never_hide_a_change(steps: list[tuple[str, Any]]) -> None:
                 assert world.found(text, at) == expected
 
 
-def test_a_sample_is_taken_of_the_rows_that_can_be_seen() -> None:
-    """Also where nothing else is asked, and never of deleted rows; each time anew."""
+def test_random_sample_draws_from_visible_rows() -> None:
+    """The sample never includes deleted rows, even without another condition, and differs each time."""
     world = World()
     world.step("insert", list(range(50)))
     world.step("flush", None)
@@ -144,7 +144,7 @@ def test_a_sample_is_taken_of_the_rows_that_can_be_seen() -> None:
 
 
 def test_masks_of_prefixes_are_evaluated_once_and_bounded() -> None:
-    """Only new rows are asked about; the oldest use goes first."""
+    """Only new rows are evaluated, and the least recently used mask is evicted."""
     masks, asked = PrefixMasks(), []
 
     def evaluated(total: int) -> Any:
@@ -165,7 +165,7 @@ def test_masks_of_prefixes_are_evaluated_once_and_bounded() -> None:
 
 @pytest.mark.slow
 def test_the_cache_is_bounded() -> None:
-    """In entries; what a released segment left goes with it."""
+    """The entry count is bounded, and releasing a segment removes its entries."""
     world = World()
     world.step("insert", [1, 2, 3])
     world.step("flush", None)

@@ -1,5 +1,4 @@
-"""Growing and sealed segments against the rule itself: whatever is written and deleted, sealed and merged, at every
-timestamp exactly the rows that must be seen are seen."""
+"""MVCC visibility of growing and sealed segments, checked against a reference at every timestamp of any history."""
 
 from __future__ import annotations
 
@@ -39,7 +38,7 @@ KINDS = [
     *3 * [("insert", 1), ("insert", 2), ("upsert", 1), ("upsert", 2)],
     *2 * [("delete", 0), ("delete", 1), ("delete", 2)],
 ]
-"""And the partition, 0 for all."""
+"""The last element is the partition; 0 means all."""
 RECORDS = st.lists(
     st.builds(lambda kind, keys: (kind[0], keys, kind[1]), st.sampled_from(KINDS), KEYS), min_size=1, max_size=12
 )
@@ -75,7 +74,7 @@ class Written:
 def seen(
     reader: SegmentReader, at: int, partition_id: int | None = None, *, of: int | None = None
 ) -> list[ReferenceRow]:
-    """What a read at `at` sees; `of` is the partition of a sealed segment."""
+    """Return the rows visible at `at`; `of` is the partition of a sealed segment."""
     if reader.row_count == 0:
         return []
     chosen = None if partition_id is None else (partition_id,)
@@ -93,7 +92,7 @@ def seen(
 
 @pytest.mark.slow
 @given(RECORDS, st.booleans())
-def test_a_growing_segment_sees_what_the_rule_says(records: list[Any], strings: bool) -> None:
+def test_growing_segment_matches_reference(records: list[Any], strings: bool) -> None:
     written = Written(records, strings)
     reader = written.segment.reader()
     for at in range(0, written.end + 11, 5):
@@ -103,7 +102,7 @@ def test_a_growing_segment_sees_what_the_rule_says(records: list[Any], strings: 
 
 @pytest.mark.slow
 @given(RECORDS, RECORDS, st.booleans())
-def test_a_reader_is_not_changed_by_what_comes_later(before: list[Any], after: list[Any], strings: bool) -> None:
+def test_reader_is_unaffected_by_later_writes(before: list[Any], after: list[Any], strings: bool) -> None:
     written = Written(before, strings)
     reader, end = written.segment.reader(), written.end
     expected = [written.reference.alive(at) for at in range(0, end + 1, 5)]
@@ -114,9 +113,7 @@ def test_a_reader_is_not_changed_by_what_comes_later(before: list[Any], after: l
 
 @pytest.mark.slow
 @given(RECORDS, RECORDS, st.booleans())
-def test_sealed_rows_with_later_deletes_see_what_the_rule_says(
-    records: list[Any], later: list[Any], strings: bool
-) -> None:
+def test_sealed_rows_with_later_deletes_match_reference(records: list[Any], later: list[Any], strings: bool) -> None:
     written = Written(records, strings)
     reader, through = written.segment.reader(), written.end
     written.write("delete", [0, 1], 0)  # arrives while the files are made
@@ -146,7 +143,7 @@ def test_sealed_rows_with_later_deletes_see_what_the_rule_says(
 
 @pytest.mark.slow
 @given(RECORDS, RECORDS, st.booleans(), st.integers(0, 130), st.integers(1, 3))
-def test_merged_segments_see_what_the_rule_says_from_the_purge_on(
+def test_merged_segments_match_reference_from_purge_horizon(
     first: list[Any], second: list[Any], strings: bool, purge_before: int, share_count: int
 ) -> None:
     written = Written(first, strings)
@@ -172,7 +169,7 @@ def test_merged_segments_see_what_the_rule_says_from_the_purge_on(
 
 @pytest.mark.slow
 @given(RECORDS, st.booleans(), st.integers(0, 130))
-def test_rows_that_outlived_their_time_are_left_out(records: list[Any], strings: bool, expire_before: int) -> None:
+def test_expired_rows_are_omitted(records: list[Any], strings: bool, expire_before: int) -> None:
     written = Written(records, strings)
     data = sealed_rows([written.segment.reader()], 1, written.schema, written.end, 0)
     if data is None:
@@ -192,7 +189,7 @@ RUNS = st.lists(st.tuples(st.integers(0, 20), st.integers(1, 9)), min_size=1, ma
 
 
 @given(st.lists(KEYS, min_size=1, max_size=4), RUNS, st.sampled_from([1, 2, 1000]))
-def test_rows_that_stay_where_they_lie_are_written_as_copies_are(
+def test_zero_copy_rows_are_written_like_copied_ones(
     parts: list[list[int]], wanted: list[tuple[int, int]], run_rows_min: int
 ) -> None:
     columns = [batch_of(numbers, True).columns for numbers in parts]
@@ -245,7 +242,7 @@ def test_columns_survive_sealing(strings: bool) -> None:
     assert names.values.to_pylist()[:2] == ["n2", "n4"]
 
 
-def test_how_large_values_are_is_told_without_looking_at_the_column_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_value_sizes_are_known_without_rereading_the_column(monkeypatch: pytest.MonkeyPatch) -> None:
     written = Written([("insert", [5, 2, 9, 4], 1)], True)
     data = sealed_rows([written.segment.reader()], 1, written.schema, written.end, 0)
     assert data is not None

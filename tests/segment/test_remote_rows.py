@@ -1,4 +1,4 @@
-"""Rows of a vector file, read a few at a time."""
+"""Partial reads of rows from a remote vector file."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def stored(kept: KeptPieces, damage: int = -1) -> FarRows:
 
 
 @given(st.lists(st.lists(st.integers(0, len(VALUES) - 1), max_size=30), min_size=1, max_size=5), st.integers(0, 3))
-def test_rows_come_as_they_are_stored(asked: list[list[int]], kept_pieces: int) -> None:
+def test_fetched_rows_match_stored_rows(asked: list[list[int]], kept_pieces: int) -> None:
     async def scenario(runtime: Runtime) -> None:
         far = await stored(KeptPieces(kept_pieces * PIECE_BYTES))
         files = ShelvedFiles(FileCache(runtime, MemoryObjectStore()), 1)
@@ -50,7 +50,7 @@ def test_rows_come_as_they_are_stored(asked: list[list[int]], kept_pieces: int) 
     run(scenario)
 
 
-def test_a_damaged_piece_is_never_read() -> None:
+def test_damaged_chunk_is_never_returned() -> None:
     async def scenario(runtime: Runtime) -> None:
         far = await stored(KeptPieces(), damage=len(HEAD) + 5)
         with pytest.raises(FarRowsError) as away:

@@ -1,4 +1,4 @@
-"""Texts that stand apart from their rows read as if they stood in them, whoever moves them; stored ones can be read."""
+"""TEXT values stored outside their rows read like inline ones, through merges and in released file formats."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PARTS = st.lists(
 
 
 def part_of(texts: list[str | None], file_bytes: int, number: int) -> Column:
-    """In memory, or with its texts in a file, the last one first."""
+    """Return a text column, either in memory or stored in a file in reverse order."""
     valid = np.array([text is not None for text in texts], np.bool_)
     if not file_bytes:
         return Column(pa.array([text or "" for text in texts], pa.large_string()), None if valid.all() else valid)
@@ -42,7 +42,7 @@ def part_of(texts: list[str | None], file_bytes: int, number: int) -> Column:
 
 
 @given(PARTS, st.data())
-def test_moved_texts_are_those_of_their_rows(parts: list[tuple[list[str | None], int]], data: st.DataObject) -> None:
+def test_moved_texts_still_match_their_rows(parts: list[tuple[list[str | None], int]], data: st.DataObject) -> None:
     columns = [part_of(texts, file_bytes, number) for number, (texts, file_bytes) in enumerate(parts)]
     texts = [text for part, _ in parts for text in part]
     whole = joined(columns)
@@ -57,14 +57,14 @@ def test_moved_texts_are_those_of_their_rows(parts: list[tuple[list[str | None],
     files = {source.file: source for source in chosen.sources}
     copied = Texts(HeldFile(texts_of(chosen, arrangement.copied)))
     assert python_values(PlacedTexts([*map(files.get, arrangement.files), copied], arrangement.places)) == expected
-    # What is handed on holds nothing but texts of these rows, and is large.
+    # A reused file is large and holds only texts of these rows.
     assert sum(file.text_count for file in arrangement.files) + len(arrangement.copied) == len(
         [text for text in expected if text is not None]
     )
     assert all(file.file.size_bytes > MIB for file in arrangement.files)
 
 
-def test_a_text_is_unpacked_with_few_others() -> None:
+def test_reading_a_text_decompresses_few_others() -> None:
     listed = [f"line {number} " * 500 for number in range(200)] + ["x" * 300_000, "short", "y" * 300_000]
     texts = pa.array(listed, pa.large_string())
     bounds = text_files.piece_bounds(texts).tolist()
@@ -77,7 +77,7 @@ def test_a_text_is_unpacked_with_few_others() -> None:
 
 
 def test_stored_texts_can_be_read() -> None:
-    """Of a segment that was merged of two others, whose files it has."""
+    """The fixture is a segment merged from two others, whose text files it reuses."""
     scalars = ScalarFile((STORED / "scalars.parquet").read_bytes(), "scalars")
     files = [open_texts((STORED / f"text-102-{number}.arrow").read_bytes(), "texts") for number in (0, 1)]
     column = PlacedTexts([Texts(HeldFile(texts)) for texts in files], scalars.column(102))

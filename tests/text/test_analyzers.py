@@ -1,4 +1,4 @@
-"""Analyzers: many texts at once as one after the other, in any script, and the words of Milvus for what is wrong."""
+"""Analyzers: batch results match per-text results in any script, and errors use Milvus's messages."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ CUSTOM: dict[str, dict[str, Any]] = {
 
 
 def found(tokens: Tokens, text: int = 0) -> Found:
-    """Term, position and bytes of each token of a text."""
+    """Return the term, position and byte range of each token of a text."""
     terms = tokens.terms.to_pylist()
     places = range(int(tokens.offsets[text]), int(tokens.offsets[text + 1]))
     return [
@@ -49,7 +49,7 @@ def terms(parameters: Any, text: str) -> list[str]:
 
 
 def plain(text: str) -> Found:
-    """The standard analyzer, character by character."""
+    """A per-character reference of the standard analyzer."""
     tokens: Found = []
     word, start, place = "", 0, 0
     for one in [*text, " "]:
@@ -67,8 +67,8 @@ def plain(text: str) -> Found:
 @pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(SCRIPTS, max_size=8), st.integers(1, 40))
-def test_standard_is_its_dumb_twin(texts: list[str], block_bytes: int) -> None:
-    """Wherever the blocks end that are looked at together."""
+def test_standard_analyzer_matches_reference(texts: list[str], block_bytes: int) -> None:
+    """Holds for any block size."""
     kept = splitting.BLOCK_BYTES
     splitting.BLOCK_BYTES = block_bytes
     try:
@@ -82,7 +82,7 @@ def test_standard_is_its_dumb_twin(texts: list[str], block_bytes: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CUSTOM)
-def test_many_texts_are_as_one_by_one(name: str) -> None:
+def test_batch_matches_per_text_analysis(name: str) -> None:
     analyzer = make_analyzer(CUSTOM[name])
 
     @settings(max_examples=40, deadline=None)
@@ -101,8 +101,8 @@ def test_many_texts_are_as_one_by_one(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_letters_are_those_of_tantivy() -> None:
-    """Every code point; and what lower case makes of them."""
+def test_letter_classification_matches_tantivy() -> None:
+    """Covers every code point, including lowercasing."""
     simple = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.simple()).filter(tantivy.Filter.lowercase()).build()
     codes = [code for code in range(0x110000) if not 0xD800 <= code < 0xE000]
     for first in range(0, len(codes), 1 << 16):
@@ -162,7 +162,7 @@ def test_letters_are_those_of_tantivy() -> None:
         ({"tokenizer": "icu"}, "中文 a", ["中文", " ", "a"]),
     ],
 )
-def test_what_they_make(parameters: Any, text: str, expected: list[str]) -> None:
+def test_expected_terms(parameters: Any, text: str, expected: list[str]) -> None:
     assert terms(parameters, text) == expected
 
 
@@ -171,7 +171,7 @@ def test_removed_tokens_leave_gaps() -> None:
     assert [(term, position) for term, position, *_ in found(tokens)] == [("cat", 1), ("dog", 4)]
 
 
-def test_compounds_fall_apart_in_their_place() -> None:
+def test_compound_parts_share_a_position() -> None:
     words = {"type": "decompounder", "word_list": ["dampf", "schiff"]}
     tokens = make_analyzer({"tokenizer": "standard", "filter": [words]}).tokens(["ein dampfschiff fährt"])
     assert [term for term, *_ in found(tokens)] == ["ein", "dampf", "schiff", "fährt"]
@@ -180,7 +180,7 @@ def test_compounds_fall_apart_in_their_place() -> None:
 
 @pytest.mark.slow
 def test_each_language_has_its_analyzer() -> None:
-    """Whatever is in no language that has one gets the default."""
+    """Text in any other language uses the default analyzer."""
     analyzers = {"default": {}, "eng": {"type": "english"}, "chinese": {"tokenizer": "jieba"}}
     described = {"type": "language_identifier", "analyzers": analyzers, "mapping": {"cmn": "chinese"}}
     texts = ["测试中文文本", "Das sind nur kurze Sätze auf Deutsch", "This test is running in English"]
@@ -222,7 +222,7 @@ def test_each_language_has_its_analyzer() -> None:
         ({"tokenizer": {"type": "language_identifier", "analyzers": {}}}, "default sub analyzer"),
     ],
 )
-def test_what_is_wrong_is_said(parameters: Any, message: str) -> None:
+def test_invalid_parameters_are_reported(parameters: Any, message: str) -> None:
     with pytest.raises(AnalyzerError) as caught:
         make_analyzer(parameters)
     assert message in caught.value.message
@@ -234,19 +234,19 @@ def test_a_missing_library_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         make_analyzer({"tokenizer": {"type": "icu", "another": "object"}})
 
 
-def test_what_is_no_text_is_named_by_its_row() -> None:
+def test_invalid_utf8_error_names_the_row() -> None:
     with pytest.raises(TextError, match="row: 1 not utf-8 format"):
         make_analyzer().tokens(["a", "b\ud800c"])
 
 
-def test_a_pattern_cannot_take_forever() -> None:
+def test_regex_filter_times_out() -> None:
     analyzer = make_analyzer({"tokenizer": "standard", "filter": [{"type": "regex", "expr": "^(?=(a|aa)+$)"}]})
     with pytest.raises(AnalyzerError, match="takes too long"):
         analyzer.tokens(["a" * 60 + "b"])
 
 
 def test_the_longest_text() -> None:
-    """65,535 bytes of one word, of many, and of marks alone."""
+    """65,535 bytes as one word, as many words, and as combining marks only."""
     text = ("é" * 32767) + "x"
     assert terms(None, text) == [text]
     assert len(terms(None, "a " * 32767)) == 32767
@@ -260,7 +260,7 @@ def test_arrow_arrays_may_be_slices_and_have_nulls() -> None:
     assert [term for term, *_ in found(tokens, 2)] == ["c"]
 
 
-def test_the_version_changes_with_the_parameters_alone() -> None:
+def test_version_depends_only_on_parameters() -> None:
     assert make_analyzer('{"type": "standard"}') is make_analyzer({"type": "standard"})
     versions = {
         make_analyzer(one).version for one in (None, {"type": "standard", "stop_words": ["a"]}, {"type": "english"})
@@ -268,7 +268,7 @@ def test_the_version_changes_with_the_parameters_alone() -> None:
     assert len(versions) == 3
 
 
-def test_marks_belong_to_their_letters() -> None:
-    """Which Python's own `isalnum` does not know."""
+def test_combining_marks_stay_with_their_letters() -> None:
+    """Python's `isalnum` would split them."""
     assert unicodedata.category("ि") == "Mc"
     assert terms(None, "हिन्दी") == ["हिन", "दी"]

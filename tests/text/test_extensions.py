@@ -34,7 +34,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     extensions.find_analyzer.cache_clear()
 
 
-def test_it_is_an_analyzer_or_a_tokenizer_with_filters() -> None:
+def test_plugin_works_as_analyzer_or_as_tokenizer_with_filters() -> None:
     tokens = make_analyzer({"type": "hashtags"}).tokens(["Great #Data and #KI!", "", "é #é"])
     assert [tokens.terms.to_pylist()[number] for number in tokens.term_numbers] == ["#Data", "#KI", "#é"]
     assert tokens.offsets.tolist() == [0, 2, 2, 3]
@@ -52,7 +52,7 @@ def test_it_is_an_analyzer_or_a_tokenizer_with_filters() -> None:
         ({"type": "missing"}, "analyzer missing: nowhere:Nothing cannot be loaded"),
     ],
 )
-def test_its_faults_are_named(parameters: dict[str, str], message: str) -> None:
+def test_plugin_errors_are_reported(parameters: dict[str, str], message: str) -> None:
     with pytest.raises(AnalyzerError) as caught:
         make_analyzer(parameters).tokens(["a"])
     assert message in caught.value.message

@@ -1,4 +1,4 @@
-"""Marked words and the fragments around them."""
+"""Highlighting of terms, and the fragments around them."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ def test_fragments_around_words(text: str, options: dict[str, object], expected:
     assert fragments(text, {"ein"}, **options) == expected
 
 
-def test_words_are_marked_as_they_stand_in_the_text() -> None:
-    """Whatever became of them, in characters and not in bytes; those that touch are one mark."""
+def test_highlights_cover_the_original_text() -> None:
+    """Offsets are in characters and ignore stemming; adjacent matches merge into one highlight."""
     german = {"tokenizer": "standard", "filter": ["lowercase", {"type": "stemmer", "language": "german"}]}
     assert fragments("😀 Die Häuser 😀", {"haus"}, german, fragment_size=8) == ["<em>Häuser</em> 😀"]
     assert fragments("学习中文分词器", {"分词", "分词器", "中文"}, {"tokenizer": "jieba"}) == ["<em>中文分词器</em>"]
@@ -54,7 +54,7 @@ def test_words_are_marked_as_they_stand_in_the_text() -> None:
     st.integers(0, 5), st.integers(1, 12), st.integers(0, 20),
 )  # fmt: skip
 def test_fragments_are_parts_of_the_text(text: str, offset: int, size: int, count: int) -> None:
-    """In order; every mark is a wanted word, and none is missing where fragments are enough."""
+    """Fragments are in order, highlight only query terms, and miss none if enough fragments are allowed."""
     how = Highlighting((), False, ("<",), (">",), offset, size, count)
     (found,) = marked(pa.array([text]), make_analyzer().tokens([text]), [{"ein"}], how)
     plain = [one.replace("<", "").replace(">", "") for one in found]
@@ -82,7 +82,7 @@ def test_fragments_are_parts_of_the_text(text: str, offset: int, size: int, coun
         ({"highlight_query": '[{"text": "a", "type": "No", "field": "f"}]'}, "invalid highlight query type: No"),
     ],
 )
-def test_what_is_wrong_is_said(params: dict[str, str], message: str) -> None:
+def test_invalid_parameters_are_reported(params: dict[str, str], message: str) -> None:
     with pytest.raises(BadParameterError) as caught:
         highlighting(params)
     assert message in caught.value.message

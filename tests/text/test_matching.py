@@ -47,7 +47,7 @@ TEXTS = short_lists("abcdx", 0, 7).map(" ".join)
 
 
 def words(text: str) -> list[tuple[str, int]]:
-    """The words that count, and where they stand."""
+    """Return the indexed words and their positions."""
     return [(word, place) for place, word in enumerate(text.split()) if word != "x"]
 
 
@@ -70,7 +70,7 @@ def has_phrase(text: str, wanted: str, slop: int) -> bool:
     st.integers(0, 4),
 )
 @example(["a b", *["b b b b b b b"] * 11, "b a"], ["a", "b"], 0)
-def test_the_loop_finds_the_phrases_of_its_twin(texts: list[str], wanted: list[str], slop: int) -> None:
+def test_phrase_kernel_matches_numpy_fallback(texts: list[str], wanted: list[str], slop: int) -> None:
     occurrences = Occurrences.of(ANALYZER.tokens(texts))
     spans = sorted(
         ((span.stop - span.start, span.start, place) for place, span in enumerate(occurrences.spans(wanted)))
@@ -82,7 +82,7 @@ def test_the_loop_finds_the_phrases_of_its_twin(texts: list[str], wanted: list[s
 
 
 def index_of(texts: pa.Array) -> ScalarIndex:
-    """The index of words after a trip through its file."""
+    """Build a text index, write it and load it again."""
     (definition,) = word_indexes(CollectionSchema("c", (MATCHED,)))
     parts = build_scalar(definition, MATCHED, Column(texts))
     return load_scalar(WORDS, memoryview(b"".join(parts)))
@@ -91,8 +91,10 @@ def index_of(texts: pa.Array) -> ScalarIndex:
 @pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(TEXTS, max_size=12), TEXTS, st.integers(0, 5), st.lists(st.integers(0, 12), max_size=6))
-def test_words_and_phrases_are_their_dumb_twins(texts: list[str], wanted: str, number: int, steps: list[int]) -> None:
-    """While the column grows and is read at any length, from any row on."""
+def test_text_and_phrase_match_agree_with_reference(
+    texts: list[str], wanted: str, number: int, steps: list[int]
+) -> None:
+    """Checked while the column grows, at any length and from any start row."""
     column = pa.array(texts, pa.large_string())
     tests: list[tuple[TextTest, list[bool]]] = [
         (some_words(ANALYZER, wanted, number), [has_words(text, wanted, number) for text in texts]),
@@ -150,14 +152,14 @@ SCHEMA = schema_of(enable_analyzer="true", enable_match="True")
         ("text_match_fuzzy(text, 'a', max_edit_distance=1)", "text_match_fuzzy is not supported yet"),
     ],
 )
-def test_what_is_wrong_is_said(filter: str, message: str) -> None:
+def test_invalid_filters_are_reported(filter: str, message: str) -> None:
     with pytest.raises(FilterError) as caught:
         parse_filter(filter, SCHEMA, {"n": 1})
     assert message in caught.value.message
 
 
 class Texts:
-    """A source of one column that keeps nothing."""
+    """A single-column source without caches."""
 
     def __init__(self, texts: list[str | None]) -> None:
         self.row_count = len(texts)
@@ -179,7 +181,7 @@ class Texts:
         ("not text_match(text, '')", [True, True, False]),
     ],
 )
-def test_null_is_neither_a_match_nor_none(filter: str, expected: list[bool]) -> None:
+def test_null_text_matches_neither_filter_nor_its_negation(filter: str, expected: list[bool]) -> None:
     found = evaluate(parse_filter(filter, SCHEMA, {"words": "sat cat dog"}), Texts(["the cat sat", "The dog", None]))
     assert found.tolist() == expected
 
@@ -203,14 +205,14 @@ def test_null_is_neither_a_match_nor_none(filter: str, expected: list[bool]) -> 
         ),
     ],
 )
-def test_fields_that_cannot_be(params: dict[str, str], message: str) -> None:
+def test_invalid_text_fields_are_rejected(params: dict[str, str], message: str) -> None:
     with pytest.raises(BadParameterError) as caught:
         check_text_fields(schema_of(**params))
     assert message in caught.value.message
 
 
-def test_an_index_answers_for_its_own_analyzer_alone() -> None:
-    """What it holds are the terms of another one; and it knows nothing of other predicates."""
+def test_index_serves_only_its_own_analyzer() -> None:
+    """Another analyzer produces other terms, and the index supports no other predicates."""
     index = index_of(pa.array(["a b"], pa.large_string()))
     other = make_analyzer({"type": "english"})
     assert index.lookup(MatchText(OPERAND, other, some_words(other, "a"))) is None

@@ -1,4 +1,4 @@
-"""The tokenizer `grpc`, beside a real server: words with their places, and refusals."""
+"""The `grpc` tokenizer against a real server: tokens, offsets and errors."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def described(server: TokenizerServer, **how: Any) -> dict[str, Any]:
     return {"tokenizer": {"type": "grpc", "endpoint": server.origin, **how}, "filter": ["lowercase"]}
 
 
-def test_another_server_finds_the_words(server: TokenizerServer) -> None:
+def test_remote_server_tokenizes_texts(server: TokenizerServer) -> None:
     texts = ["Ünter 9 Häuser", "", *(f"Text {'ab'[number % 2]}" for number in range(2 * CALLS_MAX))]
     tokens = make_analyzer(described(server)).tokens(texts)
     terms, numbers = tokens.terms.to_pylist(), tokens.term_numbers.tolist()
@@ -47,7 +47,7 @@ def test_another_server_finds_the_words(server: TokenizerServer) -> None:
     ("text", "message"),
     [("down", "returned UNAVAILABLE: not now"), ("mad", "offsets lie outside its text")],
 )
-def test_no_answer_is_no_empty_text(server: TokenizerServer, text: str, message: str) -> None:
+def test_tokenizer_failure_is_an_error_not_an_empty_text(server: TokenizerServer, text: str, message: str) -> None:
     with pytest.raises(FunctionUnavailableError, match=message):
         make_analyzer(described(server)).tokens(["well", text])
 
@@ -66,13 +66,13 @@ def test_no_answer_is_no_empty_text(server: TokenizerServer, text: str, message:
         ({"tls": {"ca_cert": "/etc/passwd"}}, "files for tls cannot be named"),
     ],
 )
-def test_what_is_not_called(server: TokenizerServer, how: dict[str, Any], message: str) -> None:
+def test_invalid_configurations_are_rejected(server: TokenizerServer, how: dict[str, Any], message: str) -> None:
     with pytest.raises(AnalyzerError) as caught:
         make_analyzer(described(server, **how))
     assert message in caught.value.message
 
 
-def test_filters_cannot_wait_for_another_server(server: TokenizerServer) -> None:
+def test_text_match_fields_cannot_use_remote_tokenizer(server: TokenizerServer) -> None:
     languages = {"type": "language_identifier", "analyzers": {"default": described(server)}}
     for params in (described(server), {"tokenizer": languages}):
         made = {"enable_analyzer": "true", "analyzer_params": json.dumps(params)}

@@ -1,4 +1,4 @@
-"""One short text is split word by word, many are split as columns: into the same tokens, terms and counts."""
+"""The fast path for one short text gives the same tokens, terms and counts as the columnar path."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ANALYZERS = [make_analyzer(one) for one in ({}, {"type": "english"}, {"tokenizer
 
 
 def told(tokens: Tokens, text: int) -> list[tuple[str, int, int, int]]:
-    """Term, position, start and end of each token of a text."""
+    """Return the term, position, start and end of each token of a text."""
     terms, (start, end) = tokens.terms.to_pylist(), tokens.offsets[text : text + 2].tolist()
     numbers = tokens.term_numbers[start:end].tolist()
     columns = (tokens.positions, tokens.starts, tokens.ends)
@@ -22,7 +22,7 @@ def told(tokens: Tokens, text: int) -> list[tuple[str, int, int, int]]:
 
 
 @given(st.text(st.characters(codec="ascii"), max_size=40) | st.text(max_size=12), st.sampled_from(ANALYZERS))
-def test_a_short_text_alone_is_split_as_among_others(text: str, analyzer: Analyzer) -> None:
+def test_short_text_fast_path_matches_columnar_path(text: str, analyzer: Analyzer) -> None:
     alone = analyzer.tokens(pa.array([text], pa.large_string()))
     among = analyzer.tokens(pa.array(["one, two", text, "three"], pa.large_string()))
     assert told(alone, 0) == told(among, 1)

@@ -1,4 +1,4 @@
-"""One real server for all of this folder."""
+"""One real server for all tests in this directory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.servers import LocalServer
 
 @pytest.fixture(scope="session")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusClient]:
-    """Connected to it."""
+    """A client of the server."""
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL + 1)
     server = LocalServer(tmp_path_factory.mktemp("vectors") / "data").wait_ready()
     connected = MilvusClient(server.uri)

@@ -1,7 +1,6 @@
-"""Vectors of every type as pymilvus takes them, and what each metric says of two of them, computed plainly.
+"""Test vectors of every type in pymilvus's format, and reference implementations of the metrics.
 
-Rows are made of small integers and quarters, which every storage type holds exactly: a reference needs no tolerance for
-rounding on the way in.
+Values are small integers and quarters, which every storage type holds exactly, so inputs are never rounded.
 """
 
 from __future__ import annotations
@@ -32,39 +31,39 @@ class VectorKind(NamedTuple):
 
 
 def dense(chance: np.random.Generator) -> Plain:
-    """Quarters between -4 and 4."""
+    """Return multiples of 1/4 between -4 and 4."""
     return chance.integers(-16, 17, DIMENSION) / 4
 
 
 def whole(chance: np.random.Generator) -> Plain:
-    """What an int8 vector holds."""
+    """Return values in the int8 range."""
     return chance.integers(-128, 128, DIMENSION).astype(np.float64)
 
 
 def bits(chance: np.random.Generator) -> Plain:
-    """Random bits."""
+    """Return random bits."""
     return chance.random(DIMENSION) < chance.random()
 
 
 def sparse(chance: np.random.Generator) -> Plain:
-    """Up to eight of `SPARSE_SPACE` dimensions; now and then none."""
+    """Return up to eight of `SPARSE_SPACE` dimensions, occasionally none."""
     count = int(chance.integers(0, 9))
     places = chance.choice(SPARSE_SPACE, count, replace=False)
     return {int(place) * 1_000_003: float(chance.integers(1, 40)) / 4 for place in places}
 
 
 def as_bfloat16(plain: Plain) -> bytes:
-    """The upper halves of the float32s."""
+    """Encode as bfloat16: the upper half of each float32."""
     return (plain.astype("<f4").view("<u4") >> 16).astype("<u2").tobytes()
 
 
 def from_bfloat16(value: Any) -> Plain:
-    """The inverse."""
+    """Decode bfloat16 bytes."""
     return (np.frombuffer(as_bytes(value), "<u2").astype("<u4") << 16).view("<f4").astype(np.float64)
 
 
 def as_bytes(value: Any) -> bytes:
-    """pymilvus wraps the bytes of a vector in a list, or not."""
+    """Return a vector's bytes, which pymilvus may wrap in a list."""
     return bytes(value[0] if isinstance(value, list) else value)
 
 
@@ -119,7 +118,7 @@ CASES = [(name, metric) for name, kind in KINDS.items() for metric in kind.metri
 
 
 def score(metric: str, row: Plain, query: Plain) -> float | None:
-    """Milvus's score of a row, None where it is no hit at all."""
+    """Return Milvus's score of a row, or None if it cannot be a hit."""
     if isinstance(row, dict):
         common = row.keys() & query.keys()
         return math.fsum(row[one] * query[one] for one in common) if common else None
@@ -139,14 +138,14 @@ def score(metric: str, row: Plain, query: Plain) -> float | None:
 
 
 class Scores:
-    """Of one metric, each pair's computed once. Pairs are told apart by identity, so rows and queries are kept."""
+    """A score cache for one metric. It is keyed by identity, so it keeps rows and queries alive."""
 
     def __init__(self, metric: str) -> None:
         self._metric = metric
         self._known: dict[tuple[int, int], tuple[Plain, Plain, float | None]] = {}
 
     def __call__(self, metric: str, row: Plain, query: Plain) -> float | None:
-        """See `score`."""
+        """Return the cached `score`."""
         assert metric == self._metric
         if (pair := (id(row), id(query))) not in self._known:
             self._known[pair] = row, query, score(metric, row, query)
@@ -154,7 +153,7 @@ class Scores:
 
 
 def is_better_large(metric: str) -> bool:
-    """Direction of the score."""
+    """Return whether larger scores are better."""
     return metric in ("IP", "COSINE")
 
 
@@ -166,7 +165,7 @@ def nearest(
     keeps: Callable[[float], bool] = lambda score: True,
     score: Callable[[str, Plain, Plain], float | None] = score,
 ) -> list[tuple[int, float]]:
-    """Keys and scores, best first, equal scores by key; rows that are None are null."""
+    """Return keys and scores, best first with ties by key; rows that are None are null."""
     scored = {key: score(metric, row, query) for key, row in rows.items() if row is not None}
     kept = [(key, value) for key, value in scored.items() if value is not None and keeps(value)]
     sign = -1 if is_better_large(metric) else 1

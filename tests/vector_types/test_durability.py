@@ -1,4 +1,4 @@
-"""Vectors of every type outlive a killed server, in the log and in files; indexes over them find what is near."""
+"""Vectors of every type survive a kill, in the WAL and in segment files, and their indexes have high recall."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SHOWN_S_MAX = 30.0
 
 
 @pytest.mark.slow
-def test_every_type_outlives_a_killed_server(tmp_path: Path) -> None:
+def test_every_type_survives_a_kill(tmp_path: Path) -> None:
     server = LocalServer(tmp_path / "data").wait_ready()
     client = MilvusClient(server.uri)
     worlds = {}
@@ -48,7 +48,7 @@ def test_every_type_outlives_a_killed_server(tmp_path: Path) -> None:
 
 
 def shown_again(client: MilvusClient, name: str) -> None:
-    """A collection that was loaded is loaded again after a start."""
+    """Wait until a previously loaded collection is loaded again after a restart."""
     client.load_collection(name, timeout=SHOWN_S_MAX)
 
 
@@ -67,7 +67,7 @@ def shown_again(client: MilvusClient, name: str) -> None:
         ("SPARSE", {"index_type": "SPARSE_INVERTED_INDEX", "params": {"inverted_index_algo": "SINDI"}}),
     ],
 )
-def test_indexes_over_every_type_find_what_is_near(client: MilvusClient, name: str, index: dict[str, Any]) -> None:
+def test_indexes_of_every_type_have_high_recall(client: MilvusClient, name: str, index: dict[str, Any]) -> None:
     kind = KINDS[name]
     metric = kind.metrics[-1]
     created(client, "near", kind, metric, **index)
@@ -87,7 +87,7 @@ def test_indexes_over_every_type_find_what_is_near(client: MilvusClient, name: s
 
 
 def as_integers(described: dict[str, Any]) -> dict[str, Any]:
-    """Parameters come back as text."""
+    """Convert described parameters, which are returned as strings."""
     return {key: float(value) for key, value in described.items() if str(value).replace(".", "").isdigit()}
 
 

@@ -1,4 +1,4 @@
-"""What is refused of each vector type, and in which words: definitions, indexes, rows, queries."""
+"""Errors for invalid definitions, indexes, rows and queries of each vector type."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Every vector type through pymilvus and a real server: growing, flushed, compacted, filtered, in ranges, null;
-each answer against the plain reference."""
+"""Every vector type through pymilvus and a real server, checked against the reference.
+
+Covers growing, flushed and compacted rows, filters, range search and nulls.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ ROWS = 150
 
 
 def created(client: MilvusClient, name: str, kind: VectorKind, metric: str, **index: Any) -> None:
-    """A loaded collection of `id`, `tag` and a nullable `vec`."""
+    """Create a loaded collection with `id`, `tag` and a nullable `vec`."""
     client.drop_collection(name)
     schema = client.create_schema(enable_dynamic_field=False)
     schema.add_field("id", DataType.INT64, is_primary=True)
@@ -31,7 +33,7 @@ def created(client: MilvusClient, name: str, kind: VectorKind, metric: str, **in
 
 
 def rows_of(kind: VectorKind, keys: range, seed: int) -> dict[int, Plain]:
-    """Random vectors by key, every seventh null."""
+    """Return random vectors by key; every seventh is null."""
     chance = np.random.default_rng(seed)
     return {key: None if key % 7 == 3 else kind.sample(chance) for key in keys}
 
@@ -41,7 +43,7 @@ def as_sent(kind: VectorKind, rows: dict[int, Plain]) -> list[dict[str, Any]]:
 
 
 def are_close(got: Sequence[float], wanted: Sequence[float | None]) -> bool:
-    """But for rounding, the same; None is like nothing."""
+    """Return whether the scores are equal up to rounding; None matches nothing."""
     return len(got) == len(wanted) and all(
         other is not None and math.isclose(one, other, rel_tol=1e-5, abs_tol=1e-5)
         for one, other in zip(got, wanted, strict=True)
@@ -59,11 +61,14 @@ class Compared:
         self.score = Scores(metric)
 
     def asked(self, query: Plain) -> Any:
-        """A query as sent. pymilvus takes bytes for a binary one, so bfloat16 fields are asked with floats."""
+        """Convert a query for pymilvus.
+
+        It treats bytes as a binary vector, so bfloat16 fields are queried with floats.
+        """
         return query.tolist() if self.kind.data_type is DataType.BFLOAT16_VECTOR else self.kind.sent(query)
 
     def check(self, keeps: Callable[[float], bool] = lambda score: True, tag: int | None = None, **params: Any) -> None:
-        """One query alone and eight together, as they take different ways inside."""
+        """Check one query alone and eight in a batch, which take different code paths."""
         rows = {key: row for key, row in self.rows.items() if tag is None or key % 3 == tag}
         for queries in (self.queries[:1], self.queries):
             found = self.client.search(
@@ -80,12 +85,12 @@ class Compared:
                 assert self.same_keys(got, rows, query)
 
     def same_keys(self, got: list[tuple[int, float]], rows: dict[int, Plain], query: Plain) -> bool:
-        """Rounding may change places among rows whose scores are as good as equal, and nothing else."""
+        """Compare keys, allowing only nearly tied rows to swap."""
         scores = [self.score(self.metric, rows[key], query) for key, _ in got]
         return len({key for key, _ in got}) == len(got) and are_close([score for _, score in got], scores)
 
     def check_all(self) -> None:
-        """Plain, filtered, and in a range that holds about half of what the plain answer holds."""
+        """Check a plain search, a filtered one, and a range that holds about half of the plain result."""
         self.check()
         self.check(tag=1)
         scores = sorted(
@@ -100,7 +105,7 @@ class Compared:
             self.check(lambda score: low <= score < high, radius=high, range_filter=low)
 
     def check_stored(self) -> None:
-        """Every vector comes back as it was written."""
+        """Assert that every vector round-trips."""
         found = self.client.query(self.name, filter="id >= 0", output_fields=["vec"], limit=10_000)
         assert {row["id"] for row in found} == self.rows.keys()
         for row in found:
@@ -112,7 +117,7 @@ class Compared:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "metric"), CASES)
-def test_a_vector_type_lives_its_whole_life(client: MilvusClient, name: str, metric: str) -> None:
+def test_vector_type_lifecycle(client: MilvusClient, name: str, metric: str) -> None:
     kind, collection = KINDS[name], f"life_{name}_{metric}"
     created(client, collection, kind, metric)
     world = Compared(client, collection, kind, metric)

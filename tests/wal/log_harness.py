@@ -1,4 +1,4 @@
-"""The stores that the log suite runs on."""
+"""Harnesses that run the WAL conformance suite on each backend."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from elanus.wal.object_store.log import ObjectLog
 
 
 class MemoryHarness:
-    """One shared memory log; a process that dies leaves it as it is."""
+    """One shared in-memory log, unaffected by a process crash."""
 
     def __init__(self, runtime: Runtime, pause_s: float = 0.0) -> None:
         async def pause() -> None:
@@ -29,7 +29,7 @@ class MemoryHarness:
 
 
 class FileHarness:
-    """A file log; a process that dies leaves its files as they are seen, synced or not."""
+    """A file log; a crashed process leaves its files as they are, synced or not."""
 
     def __init__(self, runtime: Runtime, folder: str, file_bytes_max: int) -> None:
         self._runtime = runtime
@@ -47,7 +47,7 @@ class FileHarness:
 
 
 class ObjectHarness:
-    """A log on an object store; a process that dies leaves the objects."""
+    """A log on an object store; a crashed process leaves its objects."""
 
     def __init__(self, runtime: Runtime, store: ObjectStore) -> None:
         self._runtime = runtime
@@ -59,7 +59,7 @@ class ObjectHarness:
 
 
 class BrokerHarness:
-    """A log on a broker; a process that dies leaves the topics, and what it had sent may still arrive."""
+    """A log on a broker; a crashed process leaves its topics, and its sent messages may still arrive."""
 
     def __init__(self, runtime: Runtime, connect: Callable[[], Broker]) -> None:
         self._runtime = runtime
@@ -71,6 +71,6 @@ class BrokerHarness:
 
 
 def hostile_harness(runtime: Runtime, trouble: Trouble) -> BrokerHarness:
-    """On a broker in memory."""
+    """Return a harness on a faulty in-memory broker."""
     topics: StoredTopics = {}
     return BrokerHarness(runtime, lambda: HostileBroker(runtime, topics, trouble))

@@ -1,4 +1,4 @@
-"""A world in which owners of a log overlap and followers read it, and what they are told is compared."""
+"""A simulation of overlapping WAL owners and followers, which compares what each of them observes."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from elanus.testing.fakes.virtual_time import run
 from elanus.wal.log import LogWriter, SharedLog, TruncatedError
 
 Connect: TypeAlias = Callable[[Runtime], SharedLog]
-"""The log as one more process has it."""
+"""Opens the log for a new process."""
 
 
 @dataclass
 class World:
-    """The meta store's record of one pchannel, and what everybody was told."""
+    """The meta store's record of one pchannel, and everything that owners and followers observed."""
 
     runtime: Runtime
     connect: Connect
@@ -27,18 +27,18 @@ class World:
     replay_from: Position = ORIGIN
     acked: dict[Position, bytes] = field(default_factory=dict)
     seen: dict[Position, bytes] = field(default_factory=dict)
-    """What anybody ever read under a position."""
+    """Every record that any process has read, by position."""
     covered: set[Position] = field(default_factory=set)
     """Records that owners flushed before they moved replay_from."""
     appended: int = 0
 
     def read(self, position: Position, record: bytes) -> None:
-        """Somebody saw a record: every later owner has to."""
+        """Record that a process read a record, which every later owner must then see too."""
         assert self.seen.setdefault(position, record) == record, f"{position} holds two records"
         self.acked[position] = record
 
     async def own(self) -> None:
-        """A new owner: take a term, open, replay, append, flush and truncate until fenced."""
+        """Run a new owner: take a term, open, replay, append, flush and truncate until fenced."""
         self.term += 1
         term, log = self.term, self.connect(self.runtime)
         await self.runtime.clock.sleep(self.runtime.random.uniform() * 0.5)
@@ -58,7 +58,7 @@ class World:
             writer = await log.open(PCHANNEL, term, replay_from, confirm)
         except (FencedError, StorageError):
             return
-        # All that lower terms ever acknowledge, before this moment or after it, must have been found.
+        # The replay must include everything that lower terms acknowledge, whether before or after now.
         before |= {position for position in self.acked if position.term < term}
         try:
             replayed = await everything(log, replay_from)
@@ -106,7 +106,7 @@ class World:
                 assert position.term >= term or position in found, f"{position} was acknowledged beside term {term}"
 
     async def follow(self, reads: int) -> None:
-        """Strong reads at a follower: evidence asked after an acknowledgement covers it."""
+        """Run Strong reads at a follower: a term check made after an acknowledgement must cover that write."""
         log, done = self.connect(self.runtime), 0
         while done < reads:
             follower, known = log.follow(PCHANNEL, self.replay_from), set(self.covered)
@@ -129,7 +129,7 @@ class World:
 
 
 async def live(runtime: Runtime, connect: Connect, every_s: float = 3.0) -> World:
-    """Six owners, each up to `every_s` after the one before, and two followers."""
+    """Run six owners, each starting up to `every_s` after the previous one, and two followers."""
     world = World(runtime, connect)
     followers = [runtime.tasks.spawn(world.follow(30), name="follower") for _ in range(2)]
     owners = []
@@ -142,12 +142,12 @@ async def live(runtime: Runtime, connect: Connect, every_s: float = 3.0) -> Worl
 
 
 def play(seed: int, connect: Connect) -> World:
-    """A world in virtual time."""
+    """Run the simulation in virtual time."""
     return run(lambda runtime: live(runtime, connect), seed)
 
 
 def goes_wrong(connect: Callable[[], Connect], seeds: Iterable[int] = range(60)) -> bool:
-    """Whether some world does, each on a store of its own."""
+    """Return whether any seed, each on its own store, violates a guarantee."""
     for seed in seeds:
         try:
             play(seed, connect())

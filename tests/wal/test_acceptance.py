@@ -14,7 +14,7 @@ from elanus.wal.mq.format import HEADER_BYTES, decode_entry, decode_message, enc
 
 
 def counted(claims: list[Claim], standing: Standing = WHOLE) -> list[int]:
-    """Places of those that count."""
+    """Return the positions of the accepted messages."""
     found = []
     for place, claim in enumerate(claims):
         moved = accept(standing, claim)
@@ -25,7 +25,7 @@ def counted(claims: list[Claim], standing: Standing = WHOLE) -> list[int]:
 
 
 def literal(claims: list[Claim]) -> list[int]:
-    """The same from the whole list before each message, as the rule is spoken."""
+    """A reference for `counted` that applies the rule to the whole history before each message."""
     found: list[int] = []
     for place, claim in enumerate(claims):
         before = [claims[other] for other in found]
@@ -41,7 +41,7 @@ def literal(claims: list[Claim]) -> list[int]:
 
 
 def any_claims(chance: random.Random) -> list[Claim]:
-    """Anything, of few terms and numbers, so that much of it counts."""
+    """Return random claims with few terms and numbers, so that many are accepted."""
     kinds = [Kind.OPEN, *[Kind.DATA] * 6, Kind.MARK]
     return [
         Claim(chance.choice(kinds), chance.randint(0, 4), chance.choice([0, 0, 1, 1, 2, 3]), chance.randrange(9))
@@ -50,7 +50,7 @@ def any_claims(chance: random.Random) -> list[Claim]:
 
 
 def owners_claims(chance: random.Random) -> list[Claim]:
-    """What overlapping owners leave: each sends data only after its open has counted, and some of it twice."""
+    """Return the claims of overlapping owners: each sends data only after its open was accepted, sometimes twice."""
     claims: list[Claim] = []
     highest, serving = 0, dict[int, int]()
     for _ in range(chance.randrange(60)):
@@ -68,7 +68,7 @@ def owners_claims(chance: random.Random) -> list[Claim]:
     return claims
 
 
-def test_the_rule_is_its_literal_twin() -> None:
+def test_acceptance_rule_matches_reference() -> None:
     total = 0
     for seed in range(2000):
         claims = any_claims(random.Random(seed))
@@ -77,7 +77,7 @@ def test_the_rule_is_its_literal_twin() -> None:
     assert total > 2000
 
 
-def test_reading_may_begin_at_any_message_that_counted() -> None:
+def test_reading_may_begin_at_any_accepted_message() -> None:
     for seed in range(500):
         claims = owners_claims(random.Random(seed))
         whole = counted(claims)
@@ -86,8 +86,8 @@ def test_reading_may_begin_at_any_message_that_counted() -> None:
             assert found == [place for place in whole if place >= start], (start, claims)
 
 
-def test_what_is_taken_wrongly_after_a_cut_belongs_to_lower_terms() -> None:
-    """A cut at any message at all, as a crash may leave it. Copies within the true term cannot be told there."""
+def test_messages_wrongly_accepted_after_truncation_have_lower_terms() -> None:
+    """A crash may truncate at any message. Duplicates within the current term cannot be detected there."""
     met = 0
     for seed in range(500):
         claims = [claim._replace(token=0) for claim in owners_claims(random.Random(seed))]
@@ -104,7 +104,7 @@ def test_what_is_taken_wrongly_after_a_cut_belongs_to_lower_terms() -> None:
 
 
 @pytest.mark.parametrize("message_bytes_max", [HEADER_BYTES + 1, 100, 977, 1 << 20])
-def test_an_entry_in_messages_of_any_size(message_bytes_max: int) -> None:
+def test_entry_is_split_into_messages_of_any_size(message_bytes_max: int) -> None:
     batches = [[b"a" * 700, b""], [memoryview(b"bcd")[1:]], [bytearray(200), b"e"]]
     first = Claim(Kind.DATA, 5, 70, 99)
     messages = encode_entry("p", first, 8, batches, message_bytes_max)

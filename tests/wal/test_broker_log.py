@@ -1,4 +1,4 @@
-"""The log on a hostile broker, with owners that overlap, followers and truncation."""
+"""The WAL on a faulty broker, with overlapping owners, followers and truncation."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from tests.support.broken_acceptance import any_number, any_open, belief, rule
 from tests.wal.log_world import Connect, goes_wrong, play
 
 MESSAGE_BYTES_MAX = 120
-"""So little that a batch takes a few messages."""
+"""Small enough that a batch spans several messages."""
 
 
 def hostile(copies: float, losses: float) -> Connect:
-    """Processes with links of different speeds to one broker."""
+    """Connect processes to one broker over links of different speeds."""
     topics: StoredTopics = {}
 
     def connect(runtime: Runtime) -> BrokerLog:
@@ -47,6 +47,6 @@ def test_each_half_of_the_rule_is_needed(broken: Callable[[Standing, Claim], Sta
 
 
 @pytest.mark.slow
-def test_an_owner_must_read_what_came_between() -> None:
+def test_owner_must_read_back_intervening_messages() -> None:
     with belief():
         assert goes_wrong(lambda: hostile(0.3, 0.05))

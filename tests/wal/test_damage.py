@@ -1,4 +1,6 @@
-"""Torn tails, flipped bytes and missing files: cut what was never acknowledged, refuse what was."""
+"""Torn tails, flipped bytes and missing files: unacknowledged data is truncated, and damage to acknowledged data is an
+error.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,7 @@ def with_log(disk: ForgettingDisk, work: Callable[[FileLog], Awaitable[None]], f
 
 
 def written(*, close: bool, file_bytes_max: int = 1 << 20) -> ForgettingDisk:
-    """A disk with BATCHES in term 1, synced one by one; closed or killed."""
+    """Return a disk with BATCHES in term 1, each synced, after a close or a kill."""
     disk = ForgettingDisk()
 
     async def work(log: FileLog) -> None:
@@ -50,7 +52,7 @@ def paths(disk: ForgettingDisk) -> list[str]:
 
 
 def reopened(disk: ForgettingDisk, replay_from: Position = ORIGIN) -> tuple[list[Entry], str]:
-    """What the next owner replays, and the file it reports as cut."""
+    """Return the entries that the next owner replays, and the file that it reports as truncated."""
     found: list[tuple[list[Entry], str]] = []
 
     async def work(log: FileLog) -> None:
@@ -62,7 +64,7 @@ def reopened(disk: ForgettingDisk, replay_from: Position = ORIGIN) -> tuple[list
 
 
 @pytest.mark.slow
-def test_a_tail_torn_at_any_byte_is_cut_and_reported() -> None:
+def test_tail_torn_at_any_byte_is_truncated_and_reported() -> None:
     (path,) = paths(whole := written(close=False))
     sizes = [whole.size(path)]
     for count in (3, 4):
@@ -77,7 +79,7 @@ def test_a_tail_torn_at_any_byte_is_cut_and_reported() -> None:
 
 
 def last_frame(count: int) -> tuple[int, int]:
-    """Where the last of the first `count` batches begins and ends."""
+    """Return the start and end offsets of the last of the first `count` batches."""
     disk = ForgettingDisk()
     ends = [0]
 
@@ -94,7 +96,7 @@ def last_frame(count: int) -> tuple[int, int]:
 @pytest.mark.slow
 @pytest.mark.parametrize("close", [True, False], ids=["closed", "killed"])
 @pytest.mark.parametrize("file_bytes_max", [1 << 20, 300], ids=["one-file", "rolled"])
-def test_a_byte_flipped_below_the_mark_refuses_to_open(close: bool, file_bytes_max: int) -> None:
+def test_flipped_byte_below_sync_mark_fails_open(close: bool, file_bytes_max: int) -> None:
     whole = written(close=close, file_bytes_max=file_bytes_max)
     acknowledged = entries(1, BATCHES)
     refusals = 0
@@ -109,13 +111,13 @@ def test_a_byte_flipped_below_the_mark_refuses_to_open(close: bool, file_bytes_m
                 assert path in error.message and "offset" in error.message
                 refusals += 1
                 continue
-            # Padding, the closing mark, or (killed before any mark says it was synced) the last batch itself.
+            # The byte was padding, the closing mark, or, after a kill, in the last batch, which no mark proves synced.
             assert found == acknowledged or (last and not close and cut_file and found == acknowledged[:-3])
     total = sum(whole.size(path) for path in paths(whole))
     assert refusals > total * (0.7 if close else 0.5)
 
 
-def test_damage_below_replay_from_is_no_obstacle() -> None:
+def test_damage_below_replay_from_is_ignored() -> None:
     disk = written(close=True, file_bytes_max=200)
     disk.damage(paths(disk)[0], 130)
     with pytest.raises(CorruptedError):
@@ -126,7 +128,7 @@ def test_damage_below_replay_from_is_no_obstacle() -> None:
     assert found == entries(1, BATCHES)[-2:]
 
 
-def test_a_missing_file_refuses_to_open() -> None:
+def test_missing_file_fails_open() -> None:
     count = len(paths(written(close=True, file_bytes_max=200)))
     assert count >= 3
     for missing in range(count - 1):
@@ -143,8 +145,8 @@ def test_a_missing_file_refuses_to_open() -> None:
         reopened(disk, Position(1, 3, 0))
 
 
-def test_records_that_look_like_frames_deceive_nobody() -> None:
-    """A record that holds the log itself, torn: what is inside it neither revives nor alarms."""
+def test_records_that_look_like_frames_are_not_parsed() -> None:
+    """A torn record contains a copy of the log; its inner frames are neither replayed nor reported as damage."""
     disk = written(close=False)
     (path,) = paths(disk)
     inside = disk.read(path)
@@ -160,8 +162,8 @@ def test_records_that_look_like_frames_deceive_nobody() -> None:
     assert reopened(disk) == (entries(1, BATCHES), copy)
 
 
-def test_a_file_that_never_served_is_passed_over_and_one_that_served_is_not() -> None:
-    """Chain, story 1: the copied tail of term 2 is damaged, before and after term 2 appended something."""
+def test_damaged_file_is_skipped_only_if_it_never_served() -> None:
+    """The tail that term 2 copied is damaged, before and after term 2 has appended anything."""
     for served in (False, True):
         disk = written(close=False)
 
@@ -183,7 +185,7 @@ def test_a_file_that_never_served_is_passed_over_and_one_that_served_is_not() ->
             disk.restart()
 
 
-def test_what_was_cut_is_told() -> None:
+def test_truncated_tail_is_logged() -> None:
     disk = written(close=False)
     (path,) = paths(disk)
     disk.cut(path, disk.size(path) - 1)
@@ -198,8 +200,8 @@ def test_what_was_cut_is_told() -> None:
     assert event.fields["file"] == path and event.fields["bytes"] == disk.size(path) - event.fields["offset"]
 
 
-def test_fates_when_the_disk_fills_up_between_batches_of_one_run() -> None:
-    """Whole batches before the one that did not fit may be replayed; it and those after it will not be."""
+def test_outcomes_when_disk_fills_up_within_a_group_commit() -> None:
+    """Complete batches before the one that did not fit may be replayed; that one and later ones are not."""
     disk = ForgettingDisk(capacity_bytes=1 << 20)
 
     def fill_up(point: Point) -> None:
@@ -223,7 +225,7 @@ def test_fates_when_the_disk_fills_up_between_batches_of_one_run() -> None:
 
 
 def test_the_header_of_a_file_that_never_served_still_proves_its_predecessor_synced() -> None:
-    """Chain, story 1: found by models/file_log.py, rule link_evidence."""
+    """Covers the rule `link_evidence` of models/file_log.py."""
     disk = written(close=False)
     disk.cut(paths(disk)[0], last_frame(4)[1])
 

@@ -1,4 +1,4 @@
-"""A log that its owner tells of: the log suite, and followers of every speed."""
+"""The WAL feed from the primary to read workers: conformance, and followers of every speed."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from tests.wal.log_harness import FileHarness
 
 
 class FedHarness(FileHarness):
-    """A file log whose owner tells of it."""
+    """A file log with a feed."""
 
     def _new(self) -> Any:
         return FedLog(super()._new())
 
 
 @pytest.mark.parametrize("case", CASES, ids=case_name)
-def test_it_is_a_log(case: Case) -> None:
+def test_fed_log_conforms(case: Case) -> None:
     async def main(runtime: Runtime) -> None:
         await case(FedHarness(runtime, "/store/wal", 300))
 
@@ -47,7 +47,7 @@ def test_it_is_a_log(case: Case) -> None:
 def test_followers_of_every_speed_miss_nothing(
     sizes: list[int], steps: list[tuple[int, int]], kept: int, apart: int
 ) -> None:
-    """Whether the records are sent or read where they stand, still in memory or in the log alone."""
+    """Covers records that are sent or read in place, from memory or only from the log."""
     batches = [[bytes([number]) * size, b"."] for number, size in enumerate(sizes)]
     expected = entries(1, batches)
     seen: dict[str, list[tuple[Position, bytes]]] = {"a": [], "b": [], "c": []}
@@ -86,7 +86,7 @@ def test_followers_of_every_speed_miss_nothing(
     assert all(found == expected for found in seen.values())
 
 
-def test_the_log_keeps_what_a_follower_lacks_until_he_leaves() -> None:
+def test_log_retains_unread_records_until_follower_leaves() -> None:
     async def main(runtime: Runtime) -> None:
         log: FedLog = FedHarness(runtime, "/store/wal", 300).log
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
@@ -134,7 +134,7 @@ def test_records_are_read_once_when_the_next_file_could_not_be_made(verb: str) -
     run(main)
 
 
-def test_what_an_opening_finds_is_told_once_it_is_applied() -> None:
+def test_replayed_records_are_fed_only_once_applied() -> None:
     async def main(runtime: Runtime) -> None:
         harness = FedHarness(runtime, "/store/wal", 300)
         log: FedLog = harness.log

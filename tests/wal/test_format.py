@@ -1,7 +1,7 @@
-"""A log stored by an earlier build opens, and today's build writes the same bytes.
+"""A WAL written by an earlier build opens, and the current build writes the same bytes.
 
-`format/<version>` holds what `write_example` left behind when that version was current. A change of the bytes needs a
-new version, a reader for the old one, and a new example beside the old; the old ones are never written again.
+`format/<version>` holds the output of `write_example` from when that version was current. Changing the bytes needs a
+new version, a reader for the old one, and a new example; old examples are never rewritten.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def test_a_stored_log_opens(version: int) -> None:
     run(main)
 
 
-def test_todays_build_writes_the_stored_bytes() -> None:
+def test_current_build_writes_the_stored_bytes() -> None:
     disk = ForgettingDisk()
     run(write_example, files=disk)
     folder = f"{ROOT}/{PCHANNEL}"
@@ -94,10 +94,10 @@ def test_a_newer_version_is_refused_by_name() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "LOCK", "1-2.tmp", "a-b.log", "12.log", "1-2.log.old", "-1-2.log"])
-def test_foreign_names_are_no_log_files(name: str) -> None:
+def test_foreign_file_names_are_ignored(name: str) -> None:
     assert FileName.parse(name) is None
 
 
-def test_file_names_sort_as_the_chain_does() -> None:
+def test_file_names_sort_in_log_order() -> None:
     names = [FileName(term, first) for term in (1, 9, 10, 123456) for first in (0, 5, 10, 99999)]
     assert [FileName.parse(text) for text in sorted(map(str, names))] == sorted(names)

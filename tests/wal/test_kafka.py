@@ -1,4 +1,4 @@
-"""The log on a real Kafka: `make test-brokers` starts one, and ELANUS_KAFKA names it."""
+"""The WAL on a real Kafka. `make test-brokers` starts one, and ELANUS_KAFKA holds its address."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SERVERS = os.environ.get("ELANUS_KAFKA", "")
 
 
 def on_kafka(story: Callable[[Runtime, Callable[[], KafkaBroker]], Awaitable[None]]) -> None:
-    """Run a story with topics of its own."""
+    """Run a scenario on its own topics."""
     failures: list[object] = []
 
     async def main() -> None:
@@ -68,8 +68,8 @@ async def set_topic(broker: KafkaBroker, name: str, value: str) -> None:
 
 
 @pytest.mark.parametrize("message_bytes_max", [1_048_588, 100_000])
-def test_large_records_go_in_parts(message_bytes_max: int) -> None:
-    """At Kafka's default limit, and below what its client puts into one request."""
+def test_large_records_are_chunked(message_bytes_max: int) -> None:
+    """Runs at Kafka's default message limit, and at one below the client's request size."""
 
     async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
         await set_topic(connect(), "max.message.bytes", str(message_bytes_max))
@@ -84,7 +84,7 @@ def test_large_records_go_in_parts(message_bytes_max: int) -> None:
     on_kafka(story)
 
 
-def test_a_topic_that_may_forget_is_refused() -> None:
+def test_topic_that_may_drop_messages_is_rejected() -> None:
     async def story(runtime: Runtime, connect: Callable[[], KafkaBroker]) -> None:
         await set_topic(connect(), "retention.ms", "1000")
         with pytest.raises(UnsafeTopicError, match=r"retention.ms=-1 \(now 1000\)"):
@@ -93,8 +93,8 @@ def test_a_topic_that_may_forget_is_refused() -> None:
     on_kafka(story)
 
 
-def test_nobody_at_the_address() -> None:
-    """A port that this test holds, and does not listen on."""
+def test_unreachable_broker_is_reported() -> None:
+    """Uses a port that the test binds but does not listen on."""
 
     async def story(runtime: Runtime, _: Callable[[], KafkaBroker]) -> None:
         with socket.socket() as held:

@@ -1,4 +1,4 @@
-"""Which topics are trusted, and what has to be changed on the others."""
+"""Validation of Kafka topic settings, and the changes that errors suggest."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from elanus.wal.mq.kafka import faults, new_topic
 
 
 @pytest.mark.parametrize(("brokers", "replicas", "copies"), [(1, 1, "1"), (2, 2, "2"), (3, 3, "2"), (9, 3, "2")])
-def test_a_new_topic_can_be_trusted(brokers: int, replicas: int, copies: str) -> None:
+def test_new_topic_settings_are_safe(brokers: int, replicas: int, copies: str) -> None:
     factor, settings = new_topic(brokers)
     assert (factor, settings["min.insync.replicas"]) == (replicas, copies)
     assert faults(factor, settings) == []
@@ -25,14 +25,14 @@ def test_a_new_topic_can_be_trusted(brokers: int, replicas: int, copies: str) ->
         ("unclean.leader.election.enable", "true"),
     ],
 )
-def test_a_topic_that_may_forget_is_told_the_setting(setting: str, value: str) -> None:
+def test_unsafe_topic_error_names_the_setting(setting: str, value: str) -> None:
     factor, settings = new_topic(3)
     (fault,) = faults(factor, {**settings, setting: value})
     assert fault.startswith(f"{setting}=") and f"(now {value})" in fault
 
 
-def test_one_copy_must_be_synced() -> None:
+def test_single_replica_requires_flush_per_message() -> None:
     settings = new_topic(3)[1]
-    (fault,) = faults(1, settings)  # min.insync.replicas=2 is void with a single replica
+    (fault,) = faults(1, settings)  # min.insync.replicas=2 has no effect with a single replica
     assert "replication factor of 3 (now 1)" in fault and "flush.messages=1" in fault
     assert faults(1, {**settings, "flush.messages": "1"}) == []

@@ -1,4 +1,4 @@
-"""A real process on the real disk, killed without warning: what it said it had written is there."""
+"""A real process on the real disk is killed, and all its acknowledged appends survive."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ asyncio.run(main(sys.argv[1], int(sys.argv[2])))
 
 
 @pytest.mark.slow
-def test_a_killed_process_keeps_its_word(tmp_path: Path) -> None:
+def test_acknowledged_appends_survive_kill(tmp_path: Path) -> None:
     promised: dict[Position, bytes] = {}
     for term in (1, 2):
         process = subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path), str(term)], stdout=subprocess.PIPE)

@@ -1,4 +1,4 @@
-"""The model of the file log: every rule is needed, and together they suffice within small bounds."""
+"""Model check of the file WAL: every rule is necessary, and together they suffice within small bounds."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SMALL = [model.CHECKED[0], model.Bounds(terms=3, records=1, cuts=2, kills=2, fai
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
-def test_a_rule_left_out_breaks_something(rule: str) -> None:
+def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.explore(model.without(rule), model.Bounds())
     assert broken not in ("", "limit") and len(steps) >= 4
 

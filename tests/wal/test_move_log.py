@@ -1,4 +1,4 @@
-"""The log of a real cluster goes from a real broker to the objects and back, with rows that were not flushed."""
+"""A real cluster's WAL moves from a broker to the object store and back, with unflushed rows."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ STOPPED_S_MAX = 30
 
 
 def when_stopped(*words: str) -> subprocess.CompletedProcess[str]:
-    """A command that is refused as long as leases of killed processes live."""
+    """Run a command, retrying while the leases of killed processes are still alive."""
     end_s = time.monotonic() + STOPPED_S_MAX
     while "is running" in (done := elanus(*words)).stderr and time.monotonic() < end_s:
         time.sleep(LEASE_S / 4)

@@ -1,4 +1,4 @@
-"""The log on an object store under a hostile network, with owners that overlap, followers and truncation."""
+"""The WAL on an object store over a faulty network, with overlapping owners, followers and truncation."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.wal.log_world import Connect, goes_wrong, play
 
 
 def faulty(trouble: float) -> Connect:
-    """Processes with links of different speeds to one store."""
+    """Connect processes to one store over links of different speeds."""
     shared = MemoryObjectStore()
 
     def connect(runtime: Runtime) -> ObjectLog:
@@ -55,11 +55,11 @@ def test_an_open_without_confirmation_is_caught(monkeypatch: pytest.MonkeyPatch)
         return await opens(self, pchannel, term, replay_from, confirmed)
 
     monkeypatch.setattr(ObjectLog, "open", unconfirmed)
-    assert goes_wrong(lambda: faulty(0.3), seeds=range(100, 300))  # one of forty shows it
+    assert goes_wrong(lambda: faulty(0.3), seeds=range(100, 300))  # about one seed in forty detects it
 
 
 @pytest.mark.slow
-def test_names_that_are_taken_twice_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_that_overwrites_slots_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     async def put(self: MemoryObjectStore, key: str, data: bytes) -> None:
         self._objects[key] = bytes(data)
 
@@ -67,7 +67,7 @@ def test_names_that_are_taken_twice_are_caught(monkeypatch: pytest.MonkeyPatch) 
     assert goes_wrong(lambda: faulty(0.3))
 
 
-# --- single stories -------------------------------------------------------------------------------------------------
+# --- fixed scenarios ---
 def scenario(story: Callable[[Runtime, MemoryObjectStore], Awaitable[None]]) -> None:
     async def main(runtime: Runtime) -> None:
         await story(runtime, MemoryObjectStore())
@@ -75,7 +75,7 @@ def scenario(story: Callable[[Runtime, MemoryObjectStore], Awaitable[None]]) -> 
     run(main)
 
 
-def test_what_is_stored_behind_a_fence_is_neither_acknowledged_nor_read() -> None:
+def test_slot_stored_after_fence_is_neither_acknowledged_nor_read() -> None:
     async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
         old = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
         await old.append([b"a"])
@@ -90,8 +90,8 @@ def test_what_is_stored_behind_a_fence_is_neither_acknowledged_nor_read() -> Non
     scenario(story)
 
 
-def test_a_busy_owner_is_fenced_in_the_end() -> None:
-    """Each claim of the opener loses against a put that is already on its way."""
+def test_busy_owner_is_eventually_fenced() -> None:
+    """Each fencing attempt loses against a put that is already in flight."""
 
     class Racing(MemoryObjectStore):
         """The owner's next slot always arrives just before the opener's fence."""
@@ -125,7 +125,7 @@ def test_a_busy_owner_is_fenced_in_the_end() -> None:
     run(main)
 
 
-def test_an_append_survives_an_outage_and_gives_up_after_its_patience() -> None:
+def test_append_survives_outage_until_its_retry_deadline() -> None:
     async def main(runtime: Runtime) -> None:
         store = FaultyObjectStore(runtime, MemoryObjectStore(), 0.0)
 
@@ -152,7 +152,7 @@ def test_an_append_survives_an_outage_and_gives_up_after_its_patience() -> None:
     run(main)
 
 
-def test_a_damaged_slot_is_named_and_a_missing_one_too() -> None:
+def test_damaged_or_missing_slot_is_named() -> None:
     async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
         log = ObjectLog(runtime, store)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)
@@ -174,7 +174,7 @@ def test_a_damaged_slot_is_named_and_a_missing_one_too() -> None:
     scenario(story)
 
 
-def test_ten_thousand_slots_are_read_many_at_once() -> None:
+def test_slots_are_read_concurrently() -> None:
     async def main(runtime: Runtime) -> None:
         shared = MemoryObjectStore()
         writer = await ObjectLog(runtime, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
@@ -199,7 +199,7 @@ def test_only_fences_and_the_last_slot_with_records_are_kept() -> None:
 
 
 # --- followers ------------------------------------------------------------------------------------------------------
-def test_a_follower_may_be_let_go_whatever_it_asked_for_ahead() -> None:
+def test_follower_can_be_cancelled_during_read_ahead() -> None:
     async def main(runtime: Runtime) -> None:
         shared = MemoryObjectStore()
         writer = await ObjectLog(runtime, shared).open(PCHANNEL, 1, ORIGIN, confirmed)
@@ -223,7 +223,7 @@ def test_a_follower_may_be_let_go_whatever_it_asked_for_ahead() -> None:
     run(main)
 
 
-def test_a_follower_that_was_overtaken_by_truncation_is_told() -> None:
+def test_follower_overtaken_by_truncation_gets_an_error() -> None:
     async def story(runtime: Runtime, store: MemoryObjectStore) -> None:
         log = ObjectLog(runtime, store)
         writer = await log.open(PCHANNEL, 1, ORIGIN, confirmed)

@@ -1,4 +1,4 @@
-"""The model of the log on objects: every rule is needed, and together they suffice within small bounds."""
+"""Model check of the object store WAL: every rule is necessary, and together they suffice within small bounds."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ model = load("object_log")
 
 
 @pytest.mark.parametrize("rule", [rule.name for rule in fields(model.Rules)])
-def test_a_rule_left_out_breaks_something(rule: str) -> None:
+def test_omitting_any_rule_violates_an_invariant(rule: str) -> None:
     _, broken, steps = model.breaks(rule)
     assert broken not in ("", "limit") and len(steps) >= 4
 

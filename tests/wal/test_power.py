@@ -1,4 +1,4 @@
-"""Power cuts, kills and disk faults at every point: what was acknowledged stays, and nothing stays half."""
+"""Power cuts, kills and disk faults at every point: acknowledged batches survive, and batches are atomic."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ FOLDER = "/store/wal"
 FILE_BYTES_MAX = 400
 
 Append = tuple[int, ...]
-"""Batches in flight at once, each given by its number of records. An empty one means: truncate."""
+"""Concurrent batches, each given by its record count. An empty tuple means truncate."""
 
 
 class Life(NamedTuple):
-    """One process: what it does, how it ends and after how many points, and what luck the crash has."""
+    """One incarnation: its operations, how and after how many fault points it ends, and the crash seed."""
 
     steps: tuple[Append, ...]
     ending: str
@@ -48,7 +48,7 @@ class World:
     struck: bool = False
 
     def live(self, life: Life) -> None:
-        """One process on the disk, from its open to its end."""
+        """Run one incarnation on the disk, from open to end."""
         self.disk.hook, self.struck = self._hook(life), False
         with suppress(PowerCut):
             run(lambda runtime: self._serve(runtime, life), life.seed, files=self.disk)
@@ -102,7 +102,7 @@ lives = st.builds(
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(lives, min_size=1, max_size=6))
-def test_any_story_keeps_what_was_acknowledged(story: list[Life]) -> None:
+def test_any_history_keeps_acknowledged_records(story: list[Life]) -> None:
     world = World()
     for life in story:
         world.live(life)
@@ -114,7 +114,7 @@ BUSY: tuple[Append, ...] = ((1, 3), (2,), (1, 1, 1), (), (4, 4), (2,), ())
 
 @cache
 def with_a_tail() -> World:
-    """After a life that closes well, and one that is killed with a tail in the page cache. To be copied."""
+    """Return the state after a clean incarnation and one killed with an unsynced tail. Callers must copy it."""
     world = World()
     world.live(Life(BUSY, "close"))
     world.live(Life(BUSY, "kill", 31))
@@ -125,8 +125,8 @@ def with_a_tail() -> World:
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["cut", "kill", "fault"])
 @pytest.mark.sampled(3)
-def test_a_cut_at_every_point(ending: str, crash_seed: int) -> None:
-    """The next life ends at each point in turn."""
+def test_crash_at_every_point(ending: str, crash_seed: int) -> None:
+    """The next incarnation ends at each point in turn."""
     for points in range(200):
         world = deepcopy(with_a_tail())
         world.live(Life(BUSY, ending, points, crash_seed + 31 * points))
@@ -138,7 +138,7 @@ def test_a_cut_at_every_point(ending: str, crash_seed: int) -> None:
     assert points > 30
 
 
-def test_a_full_disk_refuses_in_time_and_serves_again() -> None:
+def test_full_disk_rejects_appends_early_and_recovers() -> None:
     disk = ForgettingDisk(capacity_bytes=1000)
 
     async def main(runtime: Runtime) -> None:
@@ -157,7 +157,7 @@ def test_a_full_disk_refuses_in_time_and_serves_again() -> None:
 
 
 def test_a_disk_that_fills_up_half_way_leaves_no_half_batch() -> None:
-    """Somebody else takes the room between the look and the write: the batch is refused, its half is cut."""
+    """Another process takes the space between the check and the write; the batch fails and its part is truncated."""
     disk = ForgettingDisk(capacity_bytes=10_000)
 
     def somebody_else_writes(point: Point) -> None:
@@ -192,8 +192,8 @@ def test_a_full_disk_at_the_open_changes_nothing() -> None:
     run(main, files=disk)
 
 
-def test_a_failed_sync_is_never_believed() -> None:
-    """The batch is seen by readers after the failure, and would be gone after a power cut: the opener copies it."""
+def test_data_of_failed_sync_is_rewritten_on_open() -> None:
+    """The batch is readable after the failure but would not survive a power cut, so the next owner copies it."""
     disk = ForgettingDisk()
 
     def fail_sync(point: Point) -> None:
@@ -221,7 +221,7 @@ def test_a_failed_sync_is_never_believed() -> None:
         run(after, files=disk.crash(seed))
 
 
-def test_a_guard_that_refuses_ends_the_writer_before_a_byte_is_written() -> None:
+def test_failing_guard_stops_writer_before_any_write() -> None:
     refusing: Sequence[ElanusError] = []
 
     def guard() -> None:

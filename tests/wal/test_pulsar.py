@@ -1,5 +1,7 @@
-"""The log on a real Pulsar: `make test-brokers` starts one. ELANUS_PULSAR names it and its admin interface:
-`pulsar://HOST:PORT http://HOST:PORT`."""
+"""The WAL on a real Pulsar, which `make test-brokers` starts.
+
+ELANUS_PULSAR holds its service and admin URLs: `pulsar://HOST:PORT http://HOST:PORT`.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +32,11 @@ pytestmark = pytest.mark.broker("ELANUS_PULSAR")
 
 
 connections: list[PulsarBroker] = []
-"""Those of processes that died, too: nobody ends them."""
+"""Includes the connections of crashed processes, which nothing else closes."""
 
 
 class PulsarHarness(BrokerHarness):
-    """A log on topics of its own."""
+    """A log on its own topics."""
 
     def __init__(self, runtime: Runtime) -> None:
         self.location = location = PulsarLocation(
@@ -52,7 +54,7 @@ class PulsarHarness(BrokerHarness):
 
 
 def on_pulsar(test: Callable[[PulsarHarness], Awaitable[None]]) -> None:
-    """Run a test on a log of its own."""
+    """Run a test on its own log."""
     failures: list[object] = []
 
     async def main() -> None:
@@ -71,17 +73,17 @@ def test_the_log_suite(case: Case) -> None:
 
 
 async def ask(harness: PulsarHarness, method: str, what: str, body: bytes | None = None) -> None:
-    """Have Pulsar do something with the topic."""
+    """Call Pulsar's admin API on the topic."""
     url = f"{ADDRESSES[1]}/admin/v2/persistent/{harness.location.topic(PCHANNEL)}/{what}"
     request = urllib.request.Request(url, body, {"Content-Type": "application/json"}, method=method)
     await asyncio.to_thread(lambda: urllib.request.urlopen(request).close())
 
 
 async def an_unload_loses_nothing(harness: PulsarHarness) -> None:
-    """Clients connect anew, the topic goes on in another ledger, and what was in flight is written again.
+    """After an unload, clients reconnect, the topic continues in a new ledger, and messages in flight are resent.
 
-    Of a hundred unloads of a busy broker, Pulsar's own client does not come back from one or two: it answers nothing
-    until its time to send is over. That ends the writer, and the next owner goes on with all that was acknowledged.
+    In one or two of a hundred unloads on a busy broker, Pulsar's client hangs until its send timeout. That ends the
+    writer, and the next owner continues with everything that was acknowledged.
     """
     follower = harness.log.follow(PCHANNEL, ORIGIN)
     acknowledged: list[Entry] = []
@@ -119,7 +121,7 @@ async def large_records_go_in_parts(harness: PulsarHarness) -> None:
 
 
 async def a_follower_that_was_overtaken_says_so(harness: PulsarHarness) -> None:
-    """Pulsar's own reader would go on behind the gap."""
+    """Pulsar's own reader would silently skip the gap."""
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     follower = harness.log.follow(PCHANNEL, ORIGIN)
     await writer.append([b"first"])
@@ -144,7 +146,7 @@ async def a_topic_that_may_forget_is_refused(harness: PulsarHarness) -> None:
 
 
 async def a_topic_that_was_written_to_without_us_is_refused(harness: PulsarHarness) -> None:
-    """It kept nothing for us, so some of it may be gone."""
+    """Without our subscription, Pulsar may have deleted some of its messages."""
     writer = await harness.log.open(PCHANNEL, 1, ORIGIN, confirmed)
     await writer.append([b"x"])
     await ask(harness, "DELETE", f"subscription/{SUBSCRIPTION}")
@@ -163,5 +165,5 @@ STORIES = [
 
 
 @pytest.mark.parametrize("story", STORIES, ids=case_name)
-def test_pulsar_itself(story: Callable[[PulsarHarness], Awaitable[None]]) -> None:
+def test_pulsar_specific_scenario(story: Callable[[PulsarHarness], Awaitable[None]]) -> None:
     on_pulsar(story)

@@ -1,4 +1,4 @@
-"""What Pulsar is told, and which topics are refused."""
+"""Pulsar client configuration, and validation of topic policies."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ useKeyStoreTls=false
 """
 
 
-def test_where_the_topics_are() -> None:
+def test_url_is_parsed_into_topics() -> None:
     location = pulsar_location(urlsplit(URL), {})
     assert location == PulsarLocation(
         service_url="pulsar+ssl://one:6651,two:6651",
@@ -31,7 +31,7 @@ def test_where_the_topics_are() -> None:
     assert pulsar_location(urlsplit("pulsar://one/a/b/c"), {}).admin_url == "http://one:8080"
 
 
-def test_the_environment_comes_before_the_file() -> None:
+def test_environment_takes_precedence_over_file() -> None:
     properties = client_properties({"PULSAR_AUTH_PARAMS": "token:new", "PULSAR_TLS_KEY_FILE_PATH": ""}, FILE)
     location = pulsar_location(urlsplit(URL), properties)
     assert (location.token, location.check_host, location.admin_url) == ("new", False, "https://one:8443")
@@ -47,7 +47,7 @@ def test_the_environment_comes_before_the_file() -> None:
         ("AuthenticationTls", "tlsCertFile:/c.pem,tlsKeyFile:/k.pem", {"certificate": "/c.pem"}),
     ],
 )
-def test_who_we_are(plugin: str, parameters: str, fields: dict[str, str]) -> None:
+def test_authentication_settings(plugin: str, parameters: str, fields: dict[str, str]) -> None:
     location = pulsar_location(
         urlsplit(URL), client_properties({"PULSAR_AUTH_PLUGIN": plugin, "PULSAR_AUTH_PARAMS": parameters}, "")
     )
@@ -58,21 +58,21 @@ def test_who_we_are(plugin: str, parameters: str, fields: dict[str, str]) -> Non
     "url",
     ["pulsar://one:6650", "pulsar:///a/b/c", "pulsar://one/a/b", "pulsar://one/a/b/ä", "pulsar://u:secret@one/a/b/c"],
 )
-def test_a_url_that_names_no_topics(url: str) -> None:
+def test_invalid_url_is_rejected(url: str) -> None:
     with pytest.raises(ValueError, match="TENANT/NAMESPACE/PREFIX") as refusal:
         pulsar_location(urlsplit(url), {})
     assert "secret" not in str(refusal.value)
 
 
 @pytest.mark.parametrize("parameters", ["{}", "u:p", '{"userId": 1}'])
-def test_credentials_that_are_none_are_not_repeated(parameters: str) -> None:
+def test_invalid_credentials_are_not_echoed(parameters: str) -> None:
     with pytest.raises(ValueError, match="userId") as refusal:
         pulsar_location(urlsplit(URL), {"authPlugin": "basic", "authParams": parameters})
     assert parameters not in str(refusal.value)
 
 
 def quota(policy: str, limit: int) -> dict[str, object]:
-    """A namespace's quota as Pulsar tells it."""
+    """Return a namespace's backlog quota in the admin API's format."""
     return {"message_age": {"limit": -1, "limitSize": -1, "limitTime": limit, "policy": policy}}
 
 
@@ -84,7 +84,7 @@ KEEPS = {
 }
 
 
-def test_what_keeps_messages_is_taken() -> None:
+def test_policies_that_retain_messages_are_accepted() -> None:
     assert forgets(KEEPS) == ""
     assert forgets(dict.fromkeys(KEEPS)) == ""
     assert forgets({**KEEPS, "backlogQuotaMap": quota("consumer_backlog_eviction", -1)}) == ""
@@ -103,5 +103,5 @@ def test_what_keeps_messages_is_taken() -> None:
         ),
     ],
 )
-def test_what_forgets_is_refused_with_the_setting(policy: str, value: object, advice: str) -> None:
+def test_lossy_policy_error_names_the_setting(policy: str, value: object, advice: str) -> None:
     assert advice in forgets({**KEEPS, policy: value})

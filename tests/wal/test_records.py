@@ -1,4 +1,4 @@
-"""Records of every kind stand in logs for ever: what was stored is read, by older programs, too, as far as they can."""
+"""WAL record compatibility: stored records of every kind stay readable, and older releases tolerate newer kinds."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_stored_record_is_read(kind: str, version: int) -> None:
 
 
 class HeadWithoutDefinitions(msgspec.Struct):
-    """What a program reads of a record that knows no definitions."""
+    """The record header as a release without DDL records reads it."""
 
     version: int
     vchannel: str
@@ -61,7 +61,7 @@ class HeadWithoutDefinitions(msgspec.Struct):
     change: ShardChange | None = None
 
 
-def test_who_knows_no_definitions_sees_a_write_of_nothing() -> None:
+def test_older_reader_sees_ddl_record_as_empty_write() -> None:
     with pa.ipc.open_stream((STORED / "1" / "definition.arrow").read_bytes()) as reader:
         head = msgspec.msgpack.decode(reader.schema.metadata[b"elanus.record"], type=HeadWithoutDefinitions)
         assert not list(reader)

@@ -1,4 +1,4 @@
-"""The log suite, on every store."""
+"""The WAL conformance suite on every backend."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_memory(case: Case, pause_s: float) -> None:
 @cases
 @SIZES
 @pytest.mark.parametrize("seed", range(3))
-def test_file_on_the_forgetting_disk(case: Case, file_bytes_max: int, seed: int) -> None:
+def test_file_on_the_simulated_disk(case: Case, file_bytes_max: int, seed: int) -> None:
     async def main(runtime: Runtime) -> None:
         await case(FileHarness(runtime, "/store/wal", file_bytes_max))
 
@@ -64,7 +64,7 @@ def test_objects_in_memory(case: Case, seed: int) -> None:
 
 
 @cases
-def test_objects_on_the_forgetting_disk(case: Case) -> None:
+def test_objects_on_the_simulated_disk(case: Case) -> None:
     async def main(runtime: Runtime) -> None:
         await case(ObjectHarness(runtime, await open_posix(runtime, "/store/objects")))
 

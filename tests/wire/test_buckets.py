@@ -1,4 +1,4 @@
-"""Buckets as bytes, read by protobuf."""
+"""Encoded facet buckets, parsed back with protobuf."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ def test_delimited_rows(rows: list[bytes], number: int) -> None:
 @given(
     st.lists(st.tuples(st.binary(max_size=3), st.binary(max_size=90), st.binary(min_size=2, max_size=2)), max_size=9)
 )
-def test_parts_beside(rows: list[tuple[bytes, bytes, bytes]]) -> None:
+def test_row_parts_are_concatenated(rows: list[tuple[bytes, bytes, bytes]]) -> None:
     def part(place: int) -> writer.RowPart:
         own = [row[place] for row in rows]
         return np.frombuffer(b"".join(own), np.uint8), 2 if place == 2 else np.array(list(map(len, own)), np.int64)
@@ -89,7 +89,7 @@ def test_group_lengths(groups: list[list[int]]) -> None:
 
 @quick
 @given(st.binary(max_size=60))
-def test_any_bytes_are_walked_or_called_unusual(raw: bytes) -> None:
+def test_any_bytes_parse_or_raise_unusual_error(raw: bytes) -> None:
     for read in (reader.entries, reader.once, reader.payload, reader.varints):
         try:
             read(raw, 0, len(raw))
@@ -102,12 +102,12 @@ def test_any_bytes_are_walked_or_called_unusual(raw: bytes) -> None:
     [b"\x80", b"\x0b", b"\x0a\x05ab", b"\xff" * 11, b"\x0d\x00", b"\x0a\x80"],
     ids=["tag cut", "group", "payload cut", "tag too long", "fixed cut", "length cut"],
 )
-def test_broken_messages_are_unusual(raw: bytes) -> None:
+def test_malformed_messages_raise_unusual_error(raw: bytes) -> None:
     with pytest.raises(reader.UnusualError):
         reader.entries(raw, 0, len(raw))
 
 
-def test_endless_messages_are_unusual() -> None:
+def test_too_many_entries_raise_unusual_error() -> None:
     with pytest.raises(reader.UnusualError):
         reader.entries(b"\x08\x01" * (reader.ENTRIES_MAX + 1), 0, 2 * reader.ENTRIES_MAX + 2)
 

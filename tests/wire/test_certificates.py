@@ -1,4 +1,4 @@
-"""TLS of both servers as pymilvus and curl meet it, and certificates that follow their files."""
+"""TLS on both server transports with pymilvus and curl, and certificate reloading."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.certificates import Authority, Pair
 from tests.wire.wire_serving import SERVERS, serving
 
 QUICK_S = 3.0
-"""Less than any time-out on the way."""
+"""Shorter than any timeout involved."""
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,7 @@ def reader(authority: Authority) -> Pair:
 
 @pytest.fixture
 def made(authority: Authority) -> Callable[..., Certificates]:
-    """Makes a server's certificate, for clients with or without one."""
+    """Return a factory of server certificates, for one-way or mutual TLS."""
 
     def make(*, is_mutual: bool) -> Certificates:
         server = authority.issue("server")
@@ -53,7 +53,7 @@ def connect(address: str, **options: Any) -> MilvusClient:
 
 
 @pytest.mark.parametrize("kind", SERVERS)
-def test_pymilvus_with_the_authority_alone(kind: str, made: Callable[..., Certificates], authority: Authority) -> None:
+def test_pymilvus_with_one_way_tls(kind: str, made: Callable[..., Certificates], authority: Authority) -> None:
     trusting = {"secure": True, "server_pem_path": str(authority.certificate)}
     with serving(kind=kind, certificates=made(is_mutual=False)) as served:
         for uri, name in ((f"https://localhost:{served.port}", ""), (f"https://127.0.0.1:{served.port}", "localhost")):
@@ -67,7 +67,7 @@ def test_pymilvus_with_the_authority_alone(kind: str, made: Callable[..., Certif
 
 
 @pytest.mark.parametrize("kind", SERVERS)
-def test_pymilvus_with_a_certificate_of_its_own(
+def test_pymilvus_with_mutual_tls(
     kind: str,
     made: Callable[..., Certificates],
     authority: Authority,
@@ -116,8 +116,8 @@ def test_curl(version: str, made: Callable[..., Certificates], authority: Author
 
 # --- files ----------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("days", [1, 5000, 20_000])
-def test_the_end_of_a_certificate(authority: Authority, days: int) -> None:
-    """From 2050 on, certificates write their times in another way."""
+def test_certificate_expiry_is_parsed(authority: Authority, days: int) -> None:
+    """From 2050 on, certificates use another time encoding."""
     pair = authority.issue(f"lasting-{days}", days=days)
     told = subprocess.run(
         ["openssl", "x509", "-enddate", "-noout", "-in", pair.certificate], capture_output=True, text=True, check=True
@@ -128,7 +128,9 @@ def test_the_end_of_a_certificate(authority: Authority, days: int) -> None:
     assert ends_ms(longer.certificate.read_bytes() + pair.certificate.read_bytes()) == end_ms
 
 
-def test_a_new_pair_is_taken_and_a_broken_one_is_not(made: Callable[..., Certificates], authority: Authority) -> None:
+def test_valid_new_pair_is_loaded_and_broken_one_ignored(
+    made: Callable[..., Certificates], authority: Authority
+) -> None:
     certificates = made(is_mutual=False)
     first = certificates.current
 
@@ -139,7 +141,7 @@ def test_a_new_pair_is_taken_and_a_broken_one_is_not(made: Callable[..., Certifi
         second = certificates.current
         assert second.ends_ms < first.ends_ms
         whole = pair.certificate.read_bytes()
-        other_name = whole.replace(b"CERTIFICATE", b"X509 CERTIFICATE")  # which OpenSSL takes, too
+        other_name = whole.replace(b"CERTIFICATE", b"X509 CERTIFICATE")  # OpenSSL accepts this label too
         for broken in (authority.certificate.read_bytes(), other_name, b"nothing of the kind", b""):
             pair.certificate.write_bytes(broken)
             with pytest.raises(CertificateError, match=pair.certificate.name):
@@ -154,7 +156,7 @@ def test_a_new_pair_is_taken_and_a_broken_one_is_not(made: Callable[..., Certifi
     asyncio.run(scenario())
 
 
-def test_a_locked_key_is_refused_and_nobody_asked(authority: Authority, tmp_path: Path) -> None:
+def test_encrypted_private_key_is_rejected_without_a_prompt(authority: Authority, tmp_path: Path) -> None:
     pair, locked = authority.issue("locked"), tmp_path / "locked.key"
     words = ["openssl", "ec", "-aes256", "-passout", "pass:secret", "-in", pair.key, "-out", locked]
     subprocess.run(words, check=True, capture_output=True)

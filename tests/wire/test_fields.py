@@ -61,7 +61,7 @@ def test_decode_undoes_encode(data_type: DataType, nullable: bool, data: st.Data
 @pytest.mark.parametrize("nullable", [False, True], ids=["required", "nullable"])
 @quick
 @given(data=st.data())
-def test_encode_equals_the_twin(data_type: DataType, nullable: bool, data: st.DataObject) -> None:
+def test_encode_matches_reference(data_type: DataType, nullable: bool, data: st.DataObject) -> None:
     field, column = data.draw(field_columns(data_type, nullable=nullable))
     # Results carry scalars at full length and vectors without their null rows.
     reference = reference_message(field, column, compressed=data_type.is_vector)
@@ -83,7 +83,7 @@ def test_decode_reads_both_forms_of_nulls(data_type: DataType, compressed: bool,
 
 
 def unpacked(message: Any) -> bytes:
-    """The message with every packed array written number by number."""
+    """Serialize the message with every repeated field unpacked."""
     out = b""
     for field, value in message.ListFields():
         repeated = hasattr(value, "extend")
@@ -133,7 +133,7 @@ def test_decode_reads_an_array_in_several_pieces(data_type: DataType) -> None:
     assert python_values(decoded(pieces).column) == python_values(column)
 
 
-def test_fields_of_later_protocols_are_refused_unless_they_say_nothing() -> None:
+def test_unknown_protocol_fields_are_rejected_unless_empty() -> None:
     field, column = FieldSchema(100, "f", DataType.INT64), Column(np.arange(5))
     sent = encode_field(field, column)
     assert_column(decoded(sent + writer.chunk(99, b"")), field, column)
@@ -145,7 +145,7 @@ def test_fields_of_later_protocols_are_refused_unless_they_say_nothing() -> None
         decoded(message.SerializeToString())
 
 
-def test_nulls_may_be_told_beside_the_values() -> None:
+def test_validity_flags_may_be_inside_the_scalars() -> None:
     """Clients of Milvus 3.0 repeat the flags of `FieldData` there."""
     message = messages().FieldData(type=int(DataType.INT64), field_name="f")
     message.scalars.long_data.data.extend([7, 0, 9])
@@ -155,7 +155,7 @@ def test_nulls_may_be_told_beside_the_values() -> None:
     assert python_values(decoded(message.SerializeToString()).column) == [7, None, 9]
 
 
-def test_elements_that_their_flags_do_not_tell_of_are_refused() -> None:
+def test_mismatched_element_validity_flags_are_rejected() -> None:
     message = messages().FieldData(type=int(DataType.ARRAY), field_name="f")
     row = message.scalars.array_data.data.add(valid_data=[True, False, True, False])
     row.long_data.data.extend([7, 8, 9])
@@ -186,7 +186,7 @@ def test_data_of_another_type_is_refused() -> None:
         decoded(message.SerializeToString())
 
 
-def test_floats_that_are_no_whole_vectors_are_refused() -> None:
+def test_float_count_not_divisible_by_dimension_is_rejected() -> None:
     message = messages().FieldData(type=int(DataType.FLOAT_VECTOR), field_name="f")
     message.vectors.dim = 4
     message.vectors.float_vector.data.extend([0.0] * 6)
@@ -195,7 +195,7 @@ def test_floats_that_are_no_whole_vectors_are_refused() -> None:
 
 
 @pytest.mark.parametrize("dimension", [0, 1 << 40, -8])
-def test_senseless_dimensions_are_refused(dimension: int) -> None:
+def test_invalid_dimensions_are_rejected(dimension: int) -> None:
     message = messages().FieldData(type=int(DataType.FLOAT_VECTOR), field_name="f")
     message.vectors.dim = dimension
     message.vectors.float_vector.data.extend([0.0] * 8)
@@ -242,7 +242,7 @@ def test_half_width_vectors_sent_as_floats_are_rounded() -> None:
 
 
 @given(st.lists(st.floats(width=32), max_size=50))
-def test_bfloat16_is_the_nearest(values: list[float]) -> None:
+def test_bfloat16_rounds_to_nearest(values: list[float]) -> None:
     floats = np.array(values, np.float32)
     bits = as_stored(floats, DataType.BFLOAT16_VECTOR)
     back = (bits.astype(np.uint32) << 16).view(np.float32)
@@ -254,7 +254,7 @@ def test_bfloat16_is_the_nearest(values: list[float]) -> None:
     assert (np.isnan(back) == np.isnan(floats)).all()
 
 
-def test_times_go_out_as_iso_texts() -> None:
+def test_timestamps_are_encoded_as_iso_strings() -> None:
     field = FieldSchema(101, "t", DataType.TIMESTAMPTZ)
     message = messages().FieldData.FromString(encode_field(field, Column(np.array([0, 1_500_000, -1]))))
     assert list(message.scalars.string_data.data) == [

@@ -1,4 +1,4 @@
-"""Whatever bytes arrive, a decoder gives a value, a typed refusal or a DecodeError of protobuf, never another fault."""
+"""For any input, a decoder returns a value or raises an Elanus error or protobuf's DecodeError."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def try_decode(name: str, raw: bytes) -> None:
 
 @cache
 def samples() -> dict[str, bytes]:
-    """A rich request of each kind that is read by hand."""
+    """Return a fully populated request of each kind that has a hand-written decoder."""
     insert = messages().UpsertRequest(collection_name="c", num_rows=3, schema_timestamp=1 << 60)
     for kind, member, values in (
         (1, "bool_data", [True, False, True]),
@@ -77,7 +77,7 @@ def test_damaged_requests(data: st.DataObject, name: str) -> None:
 
 
 def outcome(raw: bytes) -> object:
-    """What a decoder makes of a field: its content, or the class of its refusal."""
+    """Return a decoded field's content, or the class of its error."""
     try:
         found = decode_field(raw, 0, len(raw))
     except ElanusError as error:
@@ -87,7 +87,7 @@ def outcome(raw: bytes) -> object:
 
 
 def agrees_with_protobuf(raw: bytes) -> None:
-    """Read in place or after protobuf's own parse: the same comes out."""
+    """Assert that decoding in place and after protobuf's own parse give the same result."""
     try:
         message = messages().FieldData.FromString(raw)
     except DecodeError:
@@ -95,7 +95,7 @@ def agrees_with_protobuf(raw: bytes) -> None:
     size = message.ByteSize()
     message.DiscardUnknownFields()
     if message.ByteSize() != size:
-        return  # refused, which only the bytes tell
+        return  # rejected for a reason that only the raw bytes show
     try:
         assert outcome(raw) == outcome(message.SerializeToString())
     except DecodeError:
@@ -132,14 +132,14 @@ def test_random_bytes(raw: bytes, name: str) -> None:
 
 
 @pytest.mark.parametrize("nested", ["[" * 100_000, '{"a":' * 100_000, "5", '"x"'])
-def test_bottomless_documents_are_refused(nested: str) -> None:
+def test_deeply_nested_json_is_rejected(nested: str) -> None:
     message = messages().CreateIndexRequest(collection_name="c", field_name="v")
     message.extra_params.add(key="params", value=nested)
     with pytest.raises(BadParameterError):
         decode.create_index(message.SerializeToString(), "")
 
 
-def test_queries_of_no_bytes() -> None:
+def test_empty_query_vectors() -> None:
     for values in ([], [b""], [b"", b""]):
         group = messages().PlaceholderGroup()
         group.placeholders.add(tag="$0", type=101, values=values)

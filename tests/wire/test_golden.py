@@ -1,5 +1,7 @@
-"""Every shape of reply, field by field: what goes out is read back by the generated messages and compared whole, so
-that a field more, a field less or another type is noticed. Each encoder must be in the table."""
+"""Golden replies: each encoder's output is parsed with the generated messages and compared in full.
+
+An extra field, a missing field or a changed type fails the test. Every encoder must be in the table.
+"""
 
 from __future__ import annotations
 
@@ -185,7 +187,7 @@ SHOWN_TEXT = {
 
 
 class Golden(NamedTuple):
-    """What an encoder made, the message it is, and all that the message holds."""
+    """An encoder call, its message type, and the expected content."""
 
     encoder: Callable[..., bytes]
     arguments: tuple[Any, ...]
@@ -613,7 +615,7 @@ GOLDEN = [
 
 
 @pytest.mark.parametrize("golden", GOLDEN, ids=lambda one: f"{one.encoder.__name__} {one.message}")
-def test_replies_hold_this_and_nothing_else(golden: Golden) -> None:
+def test_replies_match_golden_content(golden: Golden) -> None:
     message = getattr(messages(), golden.message).FromString(golden.encoder(*golden.arguments))
     assert MessageToDict(message, preserving_proto_field_name=True) == golden.shown
 

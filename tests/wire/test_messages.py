@@ -1,4 +1,4 @@
-"""The message catalogue comes from the installed pymilvus, without importing it and beside it."""
+"""Protobuf messages are loaded from the installed pymilvus without importing it, and coexist with its own."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_pymilvus_is_not_imported() -> None:
     assert told.stdout.strip() == "[]"
 
 
-def test_classes_are_our_own_and_speak_the_same_bytes() -> None:
+def test_classes_are_separate_but_wire_compatible() -> None:
     theirs = milvus_pb2.ShowCollectionsRequest(db_name="d", collection_names=["a", "b"])
     ours = messages().ShowCollectionsRequest
     assert ours is not milvus_pb2.ShowCollectionsRequest
@@ -33,7 +33,7 @@ def test_classes_are_our_own_and_speak_the_same_bytes() -> None:
     assert "NoSuchMessage" not in messages()
 
 
-def test_another_catalogue_can_stand_beside() -> None:
+def test_two_catalogues_can_coexist() -> None:
     folder = str(Path(pymilvus.__file__).parent / "grpc_gen")
     other = load_messages(folder)
     assert other.Status is not messages().Status
@@ -41,7 +41,7 @@ def test_another_catalogue_can_stand_beside() -> None:
 
 
 @pytest.mark.parametrize("theirs", [common_pb2, schema_pb2, milvus_pb2], ids=["common", "schema", "milvus"])
-def test_what_an_older_protocol_is_given_is_what_the_newest_has(theirs: Any) -> None:
+def test_backported_fields_match_newest_protocol(theirs: Any) -> None:
     if "search_aggregation" not in milvus_pb2.SearchRequest.DESCRIPTOR.fields_by_name:
         pytest.skip("the installed pymilvus lacks these fields")
     given = FileDescriptorProto(package=theirs.DESCRIPTOR.package)

@@ -1,4 +1,4 @@
-"""Shapes of replies, read back with protobuf, and of requests, as clients write them."""
+"""Encoding of replies, checked with protobuf, and decoding of requests as clients send them."""
 
 from __future__ import annotations
 
@@ -246,7 +246,7 @@ def test_query_texts_and_sparse_rows() -> None:
     ],
     ids=["lengths differ", "half a float", "embedding list", "not UTF-8", "none"],
 )
-def test_queries_that_cannot_be_read(group: bytes, error: type[Exception]) -> None:
+def test_malformed_query_vectors(group: bytes, error: type[Exception]) -> None:
     for walked_bytes_min in (0, decode_data.WALKED_BYTES_MIN):
         with pytest.raises(error):
             decode_data.placeholders(group, walked_bytes_min)
@@ -411,7 +411,7 @@ def test_description() -> None:
 
 
 # --- other requests and replies -------------------------------------------------------------------------------------
-def test_index_params_are_flat_and_told_as_they_were_given() -> None:
+def test_index_params_are_flattened_and_keep_original_form() -> None:
     message = messages().CreateIndexRequest(collection_name="c", field_name="v", index_name="i")
     message.extra_params.add(key="index_type", value="HNSW")
     nested = json.dumps({"M": 16, "refine": True, "sq_type": "SQ8"})
@@ -434,7 +434,7 @@ def test_partition_lists_may_not_be_empty() -> None:
         decode.release_partitions(b"", "")
 
 
-def test_the_size_that_a_compaction_aims_at_is_in_megabytes() -> None:
+def test_compaction_target_size_is_in_megabytes() -> None:
     def bytes_of(size: int) -> int:
         message = messages().ManualCompactionRequest(collection_name="c", target_size=size)
         return decode.compact(message.SerializeToString(), "").target_bytes
@@ -453,7 +453,7 @@ def test_flush_reply() -> None:
     assert dict(message.coll_seal_times) == {"a": 5, "b": 6}
 
 
-def test_shown_collections_tell_progress_only_of_loaded_ones() -> None:
+def test_show_collections_reports_progress_only_for_loaded_ones() -> None:
     reply: Any = r.CollectionReply(
         database="d",
         database_id=1,

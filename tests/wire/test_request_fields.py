@@ -1,7 +1,7 @@
-"""Every field that a client can set in a request is read, refused, or harmless for a stated reason.
+"""Every request field that a client can set is read, rejected, or ignored for a stated reason.
 
-Requests are made with the installed pymilvus's own classes, whatever its version, and their fields are found by walking
-its descriptors: a field is read where giving it changes what the decoder makes of some sample.
+Requests are built with the installed pymilvus's classes, and their fields are found by walking its descriptors. A field
+counts as read if setting it changes the decoded result of some sample.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ SAMPLES: dict[str, list[dict[str, Any]]] = {
     "GetMetricsRequest": [{"request": '{"metric_type": "system_info"}'}],
     "GetCompactionPlansRequest": [{}, {"collection_name": "c"}],
 }
-"""What must be there for the rest to matter, by message; an older pymilvus may lack it."""
+"""For each message, the fields that must be set for the others to matter; an older pymilvus may lack them."""
 COUNTS_ELSEWHERE = {"RoleEntity.description"}
-"""Read where a role is created; elsewhere it is only named."""
+"""Read only when a role is created; other requests use just the role's name."""
 
 
 def create_collection(schema: bytes, database: str) -> Any:
@@ -66,7 +66,7 @@ def search(group: bytes, database: str) -> Any:
 
 
 def requests() -> dict[str, tuple[Any, Decoder]]:
-    """Class and decoder of every request that says something, and of the messages that requests hold as bytes."""
+    """Return the class and decoder of every non-empty request, and of messages that requests embed as bytes."""
     service = milvus_pb2.DESCRIPTOR.services_by_name["MilvusService"].methods_by_name
     found = {
         name: (getattr(milvus_pb2, service[name].input_type.name), call.decode)
@@ -85,7 +85,7 @@ def is_map(field: Any) -> bool:
 
 
 def give(message: Any, field: Any) -> None:
-    """Set a field to something that says something."""
+    """Set a field to a non-default value."""
     if is_map(field):
         value = field.message_type.fields_by_name["value"]
         if value.message_type is None:
@@ -102,7 +102,7 @@ def give(message: Any, field: Any) -> None:
 
 
 def telling(descriptor: Any) -> Any:
-    """A field by which the message says something."""
+    """Return a field that makes the message non-empty."""
     return next((one for one in descriptor.fields if not is_harmless(descriptor.name, one.name)), descriptor.fields[0])
 
 
@@ -115,7 +115,7 @@ def plain_value(field: Any) -> Any:
 
 
 def reached(message: Any, field: Any) -> Any:
-    """The message in a field, the first one where there may be several; made where there is none."""
+    """Return the message in a field, or the first if it is repeated, creating it if needed."""
     held = getattr(message, field.name)
     if is_map(field):
         return held["k"]
@@ -126,21 +126,21 @@ def reached(message: Any, field: Any) -> Any:
 
 
 def shown(value: Any) -> str:
-    """With passwords, which `repr` hides."""
+    """Return a representation that includes the passwords that `repr` hides."""
     return f"{value!r} {msgspec.to_builtins(value) if isinstance(value, NewUserRequest | RestorePolicy) else ''}"
 
 
 def outcome(decoder: Decoder, message: Any) -> str:
-    """What the decoder makes of it, or an ERROR."""
+    """Return the decoded request as text, or an ERROR."""
     try:
-        # Searches of one pattern are told that they are.
+        # Ignore addresses and the pattern number that repeated searches get.
         return re.sub(r" at 0x\w+|pattern=\d+", "", shown(decoder(message.SerializeToString(), "")))
     except (ElanusError, DecodeError) as error:
         return f"{ERROR} {error}"
 
 
 def outcomes(kind: Any, decoder: Decoder, way: tuple[Any, ...], field: Any) -> list[tuple[str, str]]:
-    """For each sample: what comes out without the field, and with it."""
+    """Return each sample's decoded result without and with the field."""
     found = []
     for sample in SAMPLES.get(kind.DESCRIPTOR.name, [{}]):
         request = kind(**{name: value for name, value in sample.items() if name in kind.DESCRIPTOR.fields_by_name})
@@ -154,7 +154,7 @@ def outcomes(kind: Any, decoder: Decoder, way: tuple[Any, ...], field: Any) -> l
 
 
 def ignored(kind: Any, decoder: Decoder, way: tuple[Any, ...], descriptor: Any) -> Iterator[str]:
-    """The fields that are accepted and make no difference though no reason is listed, here and in all parts."""
+    """Yield the fields, at any depth, that are accepted and have no effect without a listed reason."""
     for field in descriptor.fields:
         name = f"{descriptor.name}.{field.name}"
         found = outcomes(kind, decoder, way, field)
@@ -185,14 +185,14 @@ def test_listed_names_are_those_of_the_protocol() -> None:
 
 
 def test_the_id_beside_a_database_name_changes_nothing() -> None:
-    """Node's client has a place for it; Milvus goes by the name."""
+    """The Node.js client has a field for it; Milvus uses the name."""
     request = milvus_pb2.AlterDatabaseRequest(db_name="d", db_id="7")
     assert parse("AlterDatabaseRequest", request.SerializeToString()).db_name == "d"
 
 
 @pytest.mark.parametrize("read", [parse, parse_rows])
 @pytest.mark.parametrize("padding", [0, 100_000], ids=["small", "large"])
-def test_what_is_not_read_is_refused_at_any_depth_and_size(read: Callable[[str, bytes], Any], padding: int) -> None:
+def test_unread_fields_are_rejected_at_any_depth_and_size(read: Callable[[str, bytes], Any], padding: int) -> None:
     request = milvus_pb2.SearchRequest(collection_name="c", dsl="x" * padding)
     request.expr_template_values["k"].array_val.long_data.data.append(1)
     whole = partial(read, "SearchRequest")

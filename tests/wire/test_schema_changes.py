@@ -1,4 +1,4 @@
-"""Changes of a schema as they are sent, whichever pymilvus is installed."""
+"""Decoding of schema change requests, with any installed pymilvus."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def sent(**action: Any) -> Any:
     return changed(request.SerializeToString(), "d")
 
 
-def test_what_is_asked_for() -> None:
+def test_each_action_is_decoded() -> None:
     field = {"name": "more", "data_type": INT64, "nullable": True}
     added = sent(add_request={"field_infos": [{"field_schema": field}]})
     assert isinstance(added, AddFieldRequest)
@@ -75,7 +75,7 @@ def test_an_array_of_structs() -> None:
     assert [(one.name, one.nullable) for one in change.parts] == [("s[x]", True)]
 
 
-def test_a_further_part_of_an_array_of_structs() -> None:
+def test_adding_a_struct_sub_field() -> None:
     field = {"name": "s[x]", "data_type": ARRAY, "element_type": INT64, "element_nullable": True}
     change = sent(add_request={"field_infos": [{"field_schema": field}]}).change
     assert isinstance(change, AddPart)
@@ -94,12 +94,12 @@ def test_a_further_part_of_an_array_of_structs() -> None:
         ({"drop_request": {}}, "field name is empty"),
     ],
 )
-def test_what_is_refused(action: dict[str, Any], text: str) -> None:
+def test_invalid_actions_are_rejected(action: dict[str, Any], text: str) -> None:
     with pytest.raises(ElanusError, match=text):
         sent(**action)
 
 
-def test_a_part_of_a_later_protocol_is_refused() -> None:
+def test_unknown_protocol_field_is_rejected() -> None:
     later = writer.chunk(3, b"x") + writer.chunk(5, writer.chunk(2, writer.chunk(1, b"x") + writer.chunk(99, b"later")))
     with pytest.raises(ElanusError, match="field 99 of DropRequest"):
         changed(later, "")

@@ -1,4 +1,4 @@
-"""A search that is like one before is decoded as if there had been none."""
+"""The search decode cache gives the same results as decoding from scratch."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from elanus.wire.proto.messages import messages
 
 
 def queries(kind: int, *values: bytes) -> bytes:
-    """The part of a request that holds queries."""
+    """Return the part of a request that holds the queries."""
     group = messages().PlaceholderGroup()
     group.placeholders.add(tag="$0", type=kind, values=values)
     return part(placeholder_group=group.SerializeToString())
 
 
 def part(**fields: Any) -> bytes:
-    """A request with these fields alone."""
+    """Return a request with only these fields."""
     data: bytes = messages().SearchRequest(**fields).SerializeToString()
     return data
 
@@ -34,7 +34,7 @@ def floats(*numbers: float) -> bytes:
 
 
 ANY_VECTOR = b"\1" * 8
-"""What stands for the vector while the rest is decoded."""
+"""The placeholder for the vector while the rest is decoded."""
 PARTS = (
     part(db_name="d"),
     part(collection_name="c"),
@@ -57,13 +57,13 @@ PARTS = (
     part(search_params=[{"key": "topk", "value": "10"}]),
     part(nq=1, consistency_level=2, use_default_consistency=True),
     part(expr_template_values={"a": {"int64_val": 3}}),
-    bytes.fromhex("fa 3f 01 00"),  # a field that nobody knows
-    b"\x32\x7f",  # cut off
+    bytes.fromhex("fa 3f 01 00"),  # an unknown field
+    b"\x32\x7f",  # truncated
 )
 
 
 def outcome(decode: Any, data: bytes) -> Any:
-    """The decoded values, or the kind of the refusal."""
+    """Return the decoded values, or the class of the error."""
     try:
         request = decode(data, "of the connection")
     except (ElanusError, DecodeError) as error:
@@ -80,14 +80,14 @@ def _plain(value: Any) -> Any:
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.sampled_from(PARTS), max_size=7), st.booleans())
 @example([queries(101, floats(1, 2)), queries(101, ANY_VECTOR)], False)
-def test_repeated_searches_are_decoded_as_any(parts: list[bytes], is_ordered: bool) -> None:
+def test_cached_decode_matches_uncached(parts: list[bytes], is_ordered: bool) -> None:
     data = b"".join(sorted(parts, key=PARTS.index) if is_ordered else parts)
     expected = outcome(decode_data.search, data)
     assert outcome(search_cache.search, data) == expected
     assert outcome(search_cache.search, data) == expected
 
 
-def test_other_vectors_share_what_stands_around_them() -> None:
+def test_searches_differing_only_in_vector_share_a_pattern() -> None:
     around = part(collection_name="c", dsl="a > 1"), part(output_fields=["x"])
     first, second, third = (
         search_cache.search(around[0] + queries(101, floats(*numbers)) + around[1], "")

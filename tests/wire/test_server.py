@@ -1,4 +1,4 @@
-"""The server over a socket: real clients, refusals, faults, cancellation, garbage, its end."""
+"""The server over a socket: real clients, errors, cancellation, malformed input and shutdown."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.wire.wire_serving import SERVERS, Serving, serving
 
 @pytest.fixture(params=SERVERS)
 def kind(request: pytest.FixtureRequest) -> str:
-    """Each of the two servers passes everything here."""
+    """Runs every test on both server transports."""
     return str(request.param)
 
 
@@ -43,7 +43,7 @@ def channel(served: Serving) -> Iterator[grpc.Channel]:
 
 
 def call(channel: grpc.Channel, name: str, data: bytes = b"", **options: Any) -> Any:
-    """One raw call, its answer parsed."""
+    """Make a raw call and return the parsed response."""
     answer = channel.unary_unary(f"/{SERVICE}/{name}")(data, timeout=10, **options)
     return messages().methods[name].response.FromString(answer)
 
@@ -94,7 +94,7 @@ def test_batch_description_mixes_replies_and_refusals(served: Serving, channel: 
     assert answer.responses[0].collection_name == "known"
 
 
-# --- refusals and faults --------------------------------------------------------------------------------------------
+# --- errors ---
 def test_calls_of_later_servers_and_services_are_unknown(channel: grpc.Channel) -> None:
     for path in (f"/{SERVICE}/RefreshExternalCollection", "/other.Service/Do"):
         with pytest.raises(grpc.RpcError) as raised:
@@ -127,7 +127,7 @@ def test_metrics_come_as_a_document_even_when_refused(channel: grpc.Channel) -> 
         assert (reply.status.code, json.loads(reply.response)) == (code, {})
 
 
-def test_bytes_that_are_no_request(served: Serving, channel: grpc.Channel) -> None:
+def test_malformed_requests(served: Serving, channel: grpc.Channel) -> None:
     for name in ("DescribeCollection", "Insert", "Search"):
         with pytest.raises(grpc.RpcError) as raised:
             call(channel, name, b"\x0a\xff\xff\xff")
@@ -135,7 +135,7 @@ def test_bytes_that_are_no_request(served: Serving, channel: grpc.Channel) -> No
     assert call(channel, "GetVersion").version == "2.6.18"
 
 
-def test_an_unexpected_fault_is_reported_and_hidden_from_the_client(kind: str) -> None:
+def test_unexpected_error_is_logged_and_hidden_from_client(kind: str) -> None:
     with serving(kind=kind) as served:
         served.frontend.fault = KeyError("secret")
         with grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
@@ -148,8 +148,8 @@ def test_an_unexpected_fault_is_reported_and_hidden_from_the_client(kind: str) -
     assert [type(error) for error in served.reports] == [KeyError, KeyError, InvariantError]
 
 
-def test_an_unexpected_fault_of_a_write_over_rest_is_the_callers_alone() -> None:
-    """The write runs in a task of its own, and whose task dies ends the process."""
+def test_unexpected_error_in_rest_write_fails_only_that_request() -> None:
+    """The write runs in its own task, whose failure would stop the process."""
     with serving() as served:
         served.frontend.fault = KeyError("secret")
         url, body = f"{served.uri}/v2/vectordb/collections/drop", b'{"collectionName": "c"}'
@@ -159,7 +159,7 @@ def test_an_unexpected_fault_of_a_write_over_rest_is_the_callers_alone() -> None
     assert [type(error) for error in served.reports] == [KeyError]
 
 
-def test_retriable_refusals_say_so(served: Serving, channel: grpc.Channel) -> None:
+def test_retriable_errors_are_flagged(served: Serving, channel: grpc.Channel) -> None:
     served.frontend.fault = OverloadedError("too many")
     status = call(channel, "Delete").status
     assert (status.code, status.error_code, status.retriable) == (8, 49, True)
@@ -172,14 +172,14 @@ def test_a_message_that_is_too_large(channel: grpc.Channel) -> None:
     assert "message larger than max" in raised.value.details()
 
 
-def test_garbage_on_the_port_disturbs_nobody(served: Serving, channel: grpc.Channel) -> None:
+def test_garbage_on_the_port_does_not_affect_other_clients(served: Serving, channel: grpc.Channel) -> None:
     for garbage in (b"\x00" * 1000, b"GET / HTTP/1.1\r\n\r\n", os.urandom(4096)):
         with socket.create_connection(("127.0.0.1", served.port), timeout=5) as raw:
             raw.sendall(garbage)
     assert call(channel, "GetVersion").status.code == 0
 
 
-# --- cancellation and end -------------------------------------------------------------------------------------------
+# --- cancellation and shutdown ---
 def test_a_write_in_progress_outlives_its_client(served: Serving) -> None:
     frontend = served.frontend
     client = MilvusClient(uri=served.uri)
@@ -206,7 +206,7 @@ def test_a_write_in_progress_outlives_its_client(served: Serving) -> None:
     assert frontend.finished == ["insert"]
 
 
-def test_stopping_lets_calls_end(kind: str) -> None:
+def test_stop_waits_for_calls_in_flight(kind: str) -> None:
     with serving(kind=kind) as served:
         client = MilvusClient(uri=served.uri)
         client.create_collection("c", dimension=2)

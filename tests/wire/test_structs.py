@@ -1,4 +1,4 @@
-"""Arrays of structs over the wire: what is sent part by part is told as one field again."""
+"""Struct arrays on the wire: sub-fields that arrive separately are returned as one field."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ NULL = [np.nan] * DIMENSION
 @pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(st.lists(st.lists(elements, max_size=4), min_size=1, max_size=8))
-def test_struct_arrays_come_back_as_they_went(rows: list[list[tuple[int, list[float]]]]) -> None:
+def test_struct_arrays_round_trip(rows: list[list[tuple[int, list[float]]]]) -> None:
     numbers = pa.array([[one[0] for one in row] for row in rows], pa.large_list(pa.int32()))
     vectors = pa.array([np.array([one[1] or NULL for one in row], "<f4").tobytes() for row in rows], pa.large_binary())
     columns = (Column(numbers), Column(vectors))

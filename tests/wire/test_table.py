@@ -1,4 +1,4 @@
-"""The call table covers the protocol, and refusals go out in each call's own response type."""
+"""The RPC table covers the protocol, and errors are sent in each call's own response type."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_every_method_of_the_2_6_protocol_is_in_the_table_or_known_to_be_absent(
     known = set(messages().methods)
     assert set(CALLS) <= known
     assert not set(CALLS) & ABSENT
-    if "RefreshExternalCollection" not in known:  # else a later protocol is installed
+    if "RefreshExternalCollection" not in known:  # otherwise a newer protocol is installed
         assert known == set(CALLS) | ABSENT
 
 
@@ -39,7 +39,7 @@ def test_refusals_are_read_as_the_calls_own_response(name: str) -> None:
     assert status.detail == status.reason
 
 
-def test_success_is_said_where_the_response_has_a_place_for_it() -> None:
+def test_responses_with_a_status_field_encode_success() -> None:
     without_content = CALLS["DropCollection"].encode
     said_so = {name for name, call in CALLS.items() if call.is_served and call.encode is without_content}
     assert {name for name in said_so if status_field(messages().methods[name].response)} == set()
@@ -56,7 +56,7 @@ def every_error() -> list[type[ElanusError]]:
 
 
 def argument_count(kind: type[ElanusError]) -> int:
-    """How many values an error is made from: its template's, or those that its constructor names."""
+    """Return the number of arguments of an error class, from its template or its constructor."""
     parameters = inspect.signature(kind).parameters.values()
     if any(each.kind is inspect.Parameter.VAR_POSITIONAL for each in parameters):
         return max(1, len(getattr(kind, "keys", ("only",))))
@@ -87,7 +87,7 @@ def test_legacy_codes(code: int, legacy: int) -> None:
     assert legacy_code(code) == legacy
 
 
-def test_describe_tells_of_a_missing_collection_in_its_own_words() -> None:
+def test_describe_has_its_own_error_for_missing_collection() -> None:
     error = CollectionNotFoundError("default", "c")
     status = describe_status_of(CollectionRequest(collection="c"), error)
     assert (status.code, status.error_code) == (100, 1)

@@ -62,12 +62,12 @@ def scalar_values(data_type: DataType) -> st.SearchStrategy[Any]:
 
 
 def wire_type(data_type: DataType, element: DataType) -> pa.DataType:
-    """Arrow type of a column as the wire has it: shapes are text."""
+    """Return a column's Arrow type on the wire, where geometries are strings."""
     return pa.large_string() if data_type is DataType.GEOMETRY else arrow_type(data_type, element)
 
 
 def sparse_row(indexes: list[int]) -> bytes:
-    """A sparse row with these indexes."""
+    """Return a sparse row with these indexes."""
     pairs = np.zeros(len(indexes), [("index", "<u4"), ("value", "<f4")])
     pairs["index"] = sorted(set(indexes))[: len(pairs)] + [0] * (len(indexes) - len(set(indexes)))
     pairs["value"] = 0.5
@@ -76,7 +76,7 @@ def sparse_row(indexes: list[int]) -> bytes:
 
 @st.composite
 def field_columns(draw: st.DrawFn, data_type: DataType, *, nullable: bool) -> tuple[FieldSchema, Column]:
-    """A field of the type and a column for it, of 0 to 20 or of some 600 rows."""
+    """Draw a field of the type and a column of 0 to 20, or about 600, rows."""
     rows = draw(st.one_of(st.integers(0, 20), st.integers(590, 610)))
     valid = None
     if nullable:
@@ -132,13 +132,13 @@ def _one(field: FieldSchema) -> st.SearchStrategy[Any]:
 
 
 def python_values(column: Column) -> list[Any]:
-    """The column as Python values, None where null."""
+    """Return the column as Python values, with None for null."""
     values = column.values.tolist() if isinstance(column.values, np.ndarray) else column.values.to_pylist()
     return values if column.valid is None else [v if ok else None for v, ok in zip(values, column.valid, strict=True)]
 
 
 def reference_message(field: FieldSchema, column: Column, *, compressed: bool) -> Any:
-    """The `FieldData` message for a column, built value by value; `compressed` leaves null rows and elements out."""
+    """Build a column's `FieldData` value by value; `compressed` omits null rows and elements."""
     message = messages().FieldData(
         type=int(field.data_type), field_name=field.name, field_id=field.field_id, is_dynamic=field.is_dynamic
     )

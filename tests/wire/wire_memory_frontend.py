@@ -1,6 +1,6 @@
-"""A tiny second implementation of the `Frontend` port: exact search over rows kept in memory, no durability.
+"""A minimal in-memory `Frontend` with exact search and no durability.
 
-It records every request, so that tests see what the wire made of a client's call.
+It records every request, so that tests can check how the wire layer decoded a client's call.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Table:
 
 
 class MemoryFrontend:
-    """See the module's head."""
+    """An in-memory `Frontend` that records its requests."""
 
     def __init__(self) -> None:
         self.requests: list[Any] = []

@@ -1,4 +1,4 @@
-"""A server of either kind over a `MemoryFrontend`, on a loop in a thread of its own, for clients that block."""
+"""Runs either server transport over a `MemoryFrontend` in a background thread, for blocking clients."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SERVERS = {"http": HttpServer, "grpc": GrpcServer}
 
 
 class Serving:
-    """The server, its frontend, and what its callbacks were told."""
+    """The server, its frontend, and what its callbacks received."""
 
     def __init__(self, kind: str, connection_age_s_max: float, certificates: Certificates | None) -> None:
         self.frontend = MemoryFrontend()
@@ -50,7 +50,7 @@ class Serving:
 def serving(
     *addresses: str, kind: str = "http", connection_age_s_max: float = 0.0, certificates: Certificates | None = None
 ) -> Iterator[Serving]:
-    """A started server on a free port of 127.0.0.1 (or on these addresses)."""
+    """Run a server on a free port of 127.0.0.1, or on the given addresses."""
     holder: list[Serving] = []
     ready = threading.Event()
 

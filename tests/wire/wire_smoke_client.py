@@ -1,4 +1,4 @@
-"""What an ordinary pymilvus user does, against the server at the given address."""
+"""A smoke test of ordinary pymilvus use against the server at a given address."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def main(uri: str) -> None:
 
 
 def every_type(client: MilvusClient) -> None:
-    """A row with a value of each type comes back as it was sent."""
+    """Check that a row with a value of each type round-trips."""
     schema = MilvusClient.create_schema()
     schema.add_field("key", DataType.VARCHAR, is_primary=True, max_length=20)
     for kind in ("BOOL", "INT8", "INT16", "INT32", "INT64", "FLOAT", "DOUBLE", "JSON"):

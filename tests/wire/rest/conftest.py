@@ -13,7 +13,7 @@ from tests.wire.rest.rest_client import RestClient
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder to which snapshots may go, beside the server's own."""
+    """A directory outside the server's own to which snapshots may be exported."""
     return Path(tmp_path_factory.mktemp("rest")) / "shared"
 
 

@@ -1,4 +1,4 @@
-"""Asks a server's REST API as `curl` does."""
+"""A minimal REST client."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ from typing import Any
 
 
 class RestClient:
-    """One connection; `ask` gives the whole answer, `data` only what was asked for."""
+    """One connection; `ask` returns the whole response, and `data` only its payload."""
 
     def __init__(self, address: str) -> None:
         self._connection = http.client.HTTPConnection(address, timeout=60)
 
     def send(self, method: str, path: str, body: bytes = b"", **headers: str) -> tuple[int, bytes]:
-        """Status and body."""
+        """Send a request and return the status and body."""
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         self._connection.request(method, path, body, {"Content-Type": "application/json", **named})
         answer = self._connection.getresponse()
         return answer.status, answer.read()
 
     def ask(self, path: str, **body: Any) -> dict[str, Any]:
-        """The answer of version 2."""
+        """Call a v2 path and return the response."""
         status, answer = self.send("POST", f"/v2/vectordb/{path}", json.dumps(body).encode())
         assert status == 200, answer
         parsed: dict[str, Any] = json.loads(answer)
         return parsed
 
     def data(self, path: str, **body: Any) -> Any:
-        """What a call gives that succeeds."""
+        """Return the payload of a call that must succeed."""
         answer = self.ask(path, **body)
         assert answer["code"] == 0, answer
         return answer["data"]

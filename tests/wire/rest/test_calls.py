@@ -1,4 +1,4 @@
-"""The paths of the REST API: what each does, and how it refuses."""
+"""The REST API's paths: behaviour and errors."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from tests.wire.rest.rest_client import RestClient
 pytestmark = pytest.mark.slow
 
 
-def test_a_day_with_rest(rest: RestClient) -> None:
-    """Everything about one collection, in the order in which it is done."""
+def test_collection_lifecycle(rest: RestClient) -> None:
     named = {"collectionName": "day"}
     rest.data("collections/create", **named, dimension=2, params={"ttlSeconds": 3600})
     assert rest.data("collections/has", **named) == {"has": True}
@@ -63,14 +62,14 @@ def test_refusals(rest: RestClient, name: str) -> None:
     assert (status, json.loads(answer)["code"]) == (200, code), answer
 
 
-def test_what_has_no_call(rest: RestClient) -> None:
+def test_unknown_paths_and_foreign_origins_are_rejected(rest: RestClient) -> None:
     assert rest.send("POST", "/v2/vectordb/nothing", b"{}")[0] == 404
     assert rest.send("GET", "/v2/vectordb/collections/list")[0] == 404
     assert rest.send("POST", "/v2/vectordb/collections/list", b"{}", Origin="http://elsewhere.example")[0] == 403
     assert rest.send("POST", "/v2/vectordb/collections/list", b"{}", Host="elsewhere.example")[0] == 403
 
 
-def test_a_call_that_takes_longer_than_allowed(rest: RestClient) -> None:
+def test_request_timeout(rest: RestClient) -> None:
     rest.data("collections/create", collectionName="slow", dimension=2)
     body = json.dumps({"collectionName": "slow", "data": [{"id": 1, "vector": [1, 2]}]}).encode()
     status, answer = rest.send("POST", "/v2/vectordb/entities/insert", body, Request_Timeout="0.000001")
@@ -125,7 +124,7 @@ def test_resource_groups(rest: RestClient) -> None:
     assert rest.ask("resource_groups/describe", name="g")["code"] == 300
 
 
-def test_what_a_quick_collection_may_be(rest: RestClient) -> None:
+def test_quick_setup_options(rest: RestClient) -> None:
     made = {"vectorFieldType": "SparseFloatVector", "consistencyLevel": "Strong", "properties": {"mmap.enabled": True}}
     rest.data("collections/create", collectionName="words", **made)
     described = rest.data("collections/describe", collectionName="words")
@@ -136,7 +135,7 @@ def test_what_a_quick_collection_may_be(rest: RestClient) -> None:
     assert rest.data("entities/search", collectionName="words", data=[{"7": 1}]) == [{"id": 1, "distance": 0.5}]
 
 
-def test_what_counts_against_quotas(rest: RestClient) -> None:
+def test_quota_metrics_and_segment_info(rest: RestClient) -> None:
     rest.data("collections/create", collectionName="weighed", dimension=2)
     rest.data("entities/insert", collectionName="weighed", data=[{"id": 1, "vector": [1, 2]}])
     rest.data("collections/flush", collectionName="weighed")
@@ -186,7 +185,7 @@ def test_users_roles_and_grants(rest: RestClient) -> None:
     assert rest.data("users/list") == ["root"]
 
 
-def test_an_analysis_tells_what_it_was_asked_for(rest: RestClient) -> None:
+def test_run_analyzer_returns_requested_details(rest: RestClient) -> None:
     def tokens(**asked: Any) -> Any:
         return rest.data("common/run_analyzer", text=["Red"], **asked)["results"][0]["tokens"]
 
@@ -196,7 +195,7 @@ def test_an_analysis_tells_what_it_was_asked_for(rest: RestClient) -> None:
     assert tokens(withHash=True)[0].keys() == {"token", "hash"}
 
 
-def test_the_document_tells_every_path(rest: RestClient) -> None:
+def test_openapi_document_lists_every_path(rest: RestClient) -> None:
     from openapi_spec_validator import validate
 
     status, answer = rest.send("GET", "/openapi.json")

@@ -1,4 +1,4 @@
-"""Which requests of web pages are answered."""
+"""Origin and host checks for browser requests."""
 
 from __future__ import annotations
 
@@ -35,12 +35,14 @@ HERE, THERE = Peer("127.0.0.1:5000"), Peer("192.0.2.7:5000")
         ("127.0.0.1.evil.example", "", HERE, (), False),
     ],
 )
-def test_who_may_ask(host: str, origin: str, peer: Peer, allowed: tuple[str, ...], passes: bool) -> None:
+def test_allowed_and_rejected_origins(
+    host: str, origin: str, peer: Peer, allowed: tuple[str, ...], passes: bool
+) -> None:
     headers = {b"host": host.encode()} | ({b"origin": origin.encode()} if origin else {})
     assert (refusal(headers, peer, frozenset(allowed)) == "") is passes
 
 
-def test_a_login_that_waits_for_its_turn_ends_with_the_requests_time() -> None:
+def test_queued_login_is_bounded_by_request_timeout() -> None:
     async def main() -> int:
         calls: Any = SimpleNamespace(identify=lambda sender: asyncio.sleep(60), perform=print, exchange=print)
         front = RestFront(real_runtime(lambda name, error: None), calls, version="", allowed=frozenset())

@@ -1,4 +1,4 @@
-"""Bodies as clients in other languages write them."""
+"""Parsing of request bodies as clients in other languages send them."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ def read(kind: type, **members: Any) -> Any:
     return body_of(kind, json.dumps(members).encode())
 
 
-def test_null_is_left_out() -> None:
-    """Typed languages send all members, null where nothing was set."""
+def test_null_members_are_treated_as_absent() -> None:
+    """Clients in typed languages send every member, with null for unset ones."""
     nothing = {"partitionNames": None, "outputFields": None, "limit": None, "exprParams": None, "searchParams": None}
     plain = {"collectionName": "books", "data": [[1.0]]}
     assert read(b.SearchBody, **plain, **nothing, functionScore=None) == read(b.SearchBody, **plain)
@@ -34,7 +34,7 @@ def test_values_of_rows_stay_null() -> None:
     assert read(b.InsertBody, collectionName="books", data=rows, partitionName=None).data == rows
 
 
-def test_names_differ_in_case() -> None:
+def test_member_names_are_case_insensitive() -> None:
     assert read(b.JobBody, jobId=7).job_id == 7
     schema = {"autoId": True, "fields": [{"FieldName": "a", "datatype": "Int64"}]}
     body = read(b.CreateCollectionBody, collectionname="books", schema=schema)
@@ -44,7 +44,7 @@ def test_names_differ_in_case() -> None:
     assert found.search_aggregation.metrics["Mean"].field_name == "x"
 
 
-def test_unknown_members_are_passed_over_unless_they_change_the_answer() -> None:
+def test_unknown_members_are_ignored_unless_they_affect_the_result() -> None:
     assert read(b.CollectionBody, collectionName="books", note="mine").collection_name == "books"
     with pytest.raises(UnsupportedError, match="functionChains"):
         read(b.SearchBody, collectionName="books", data=[[1.0]], functionChains=[])
@@ -52,6 +52,6 @@ def test_unknown_members_are_passed_over_unless_they_change_the_answer() -> None
         read(b.CreateCollectionBody, collectionName="books", schema={"fields": [], "externalSource": "s3://there"})
 
 
-def test_wrong_types_are_refused_where_they_stand() -> None:
+def test_type_errors_name_the_json_path() -> None:
     with pytest.raises(BadFormatError, match=r"Expected `int`, got `str` - at `\$.limit`"):
         read(b.QueryBody, collectionName="books", limit="10")

@@ -1,4 +1,4 @@
-"""The same rows and questions over REST and over gRPC: one answer."""
+"""REST and gRPC return the same results for the same rows and requests."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ TEXTS = ["", "a'\"b", "snow ☃", "\\", "{x}", " or true", "line\nbreak", "𝄞"
 
 
 def row(source: random.Random, number: int) -> dict[str, Any]:
-    """A row in one of the ways in which people write them."""
+    """Return a row in one of the accepted JSON notations."""
     numbers = [source.randint(-(2**63), 2**63 - 1) for _ in range(source.randint(0, 5))]
     small = [source.randint(-128, 127) for _ in range(4)]
     made: dict[str, Any] = {
@@ -79,7 +79,7 @@ def grpc(address: str) -> MilvusClient:
 
 
 def plain(value: Any) -> Any:
-    """A value of either side in one form."""
+    """Normalise a REST or gRPC value for comparison."""
     if isinstance(value, dict) and "Data" in value:
         return next(iter(value["Data"].values()))["data"]
     if isinstance(value, np.floating | float):
@@ -93,7 +93,7 @@ def plain(value: Any) -> Any:
     return value
 
 
-def test_rows_are_the_same_on_both_ways(rest: RestClient, grpc: MilvusClient) -> None:
+def test_rows_match_between_rest_and_grpc(rest: RestClient, grpc: MilvusClient) -> None:
     outputs = ["*", "free"]
     over_rest = rest.data(
         "entities/query", collectionName="both", outputFields=outputs, limit=100, consistencyLevel="Strong"
@@ -107,7 +107,7 @@ def test_rows_are_the_same_on_both_ways(rest: RestClient, grpc: MilvusClient) ->
 
 
 @pytest.mark.parametrize("field", ["dense", "half", "small", "sparse"])
-def test_searches_find_the_same(rest: RestClient, grpc: MilvusClient, field: str) -> None:
+def test_searches_match_between_rest_and_grpc(rest: RestClient, grpc: MilvusClient, field: str) -> None:
     query: Any = {"3": 1.0, "2": 0.5} if field == "sparse" else [1, -2, 3, 1]
     kinds = {"half": np.float16, "small": np.int8}
     sent = {3: 1.0, 2: 0.5} if field == "sparse" else np.array(query, kinds.get(field, np.float32))
@@ -131,7 +131,7 @@ def test_keys_with_every_character_are_found(rest: RestClient, grpc: MilvusClien
         ]
 
 
-def test_numbers_as_texts_for_languages_that_round(rest: RestClient, grpc: MilvusClient) -> None:
+def test_int64_can_be_returned_as_string(rest: RestClient, grpc: MilvusClient) -> None:
     body = b'{"collectionName": "both", "filter": "big == 9223372036854775807", "limit": 1, "outputFields": ["big"]}'
     _, exact = rest.send("POST", "/v2/vectordb/entities/query", body)
     _, text = rest.send("POST", "/v2/vectordb/entities/query", body, Accept_Type_Allow_Int64="false")
@@ -139,7 +139,7 @@ def test_numbers_as_texts_for_languages_that_round(rest: RestClient, grpc: Milvu
     assert b'"big":"9223372036854775807"' in text
 
 
-def test_a_schema_made_over_rest_is_the_one_meant(rest: RestClient, grpc: MilvusClient) -> None:
+def test_schema_created_over_rest_is_correct(rest: RestClient, grpc: MilvusClient) -> None:
     fields = {field["name"]: field for field in grpc.describe_collection("both")["fields"]}
     assert [field["type"] for field in fields.values()][:2] == [DataType.VARCHAR, DataType.FLOAT_VECTOR]
     assert fields["numbers"]["element_type"] == DataType.INT64
@@ -151,7 +151,7 @@ def test_a_schema_made_over_rest_is_the_one_meant(rest: RestClient, grpc: Milvus
 
 
 def test_arrays_of_structs(rest: RestClient, grpc: MilvusClient) -> None:
-    """Rows come back as they were written; vectors within are searched one by one, and as whole lists."""
+    """Rows round-trip, and their vectors can be searched per element and as whole lists."""
     vector = {"dataType": "ArrayOfVector", "elementDataType": "FloatVector", "elementTypeParams": {"dim": 2}}
     text = {"dataType": "Array", "elementDataType": "VarChar", "elementTypeParams": {"max_length": 9}}
     page = {"dataType": "Array", "elementDataType": "Int64", "elementNullable": True}
@@ -206,7 +206,7 @@ def test_arrays_of_structs(rest: RestClient, grpc: MilvusClient) -> None:
     assert "an element of field chunks has no text" in refused["message"]
 
 
-def test_hits_in_an_order(rest: RestClient, grpc: MilvusClient) -> None:
+def test_order_by(rest: RestClient, grpc: MilvusClient) -> None:
     asked = {"collectionName": "both", "data": [[1, -2, 3, 1]], "annsField": "dense", "limit": 30}
     nearest = rest.data("entities/search", **asked, outputFields=["tiny", "text"])
     order = [{"field": "tiny", "order": "desc", "nulls": "last"}, "text"]

@@ -1,4 +1,4 @@
-"""Snapshots over REST: kept on the server, restored there, and taken to another place and back."""
+"""Snapshots over REST: create, restore, export and import."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FIRST = {**FILMS, "snapshotName": "first"}
 
 @pytest.fixture(scope="module", autouse=True)
 def films(address: str) -> None:
-    """A collection of ten rows and a snapshot of it; then five rows go."""
+    """Create a collection of ten rows, snapshot it, and delete five rows."""
     rest = RestClient(address)
     rest.data("collections/create", **FILMS, dimension=2)
     rest.data("entities/insert", **FILMS, data=[{"id": key, "vector": [key, 1]} for key in range(10)])
@@ -26,7 +26,7 @@ def films(address: str) -> None:
 
 
 def ended(rest: RestClient, path: str, job_id: int) -> dict[str, Any]:
-    """The job, once it is over."""
+    """Wait for the job to finish and return it."""
     while (job := rest.data(path, jobId=str(job_id)))["state"].endswith("Executing"):
         time.sleep(0.05)
     return job  # type: ignore[no-any-return]
@@ -53,7 +53,7 @@ def test_a_snapshot_is_described_pinned_and_restored(rest: RestClient) -> None:
 
 
 @pytest.mark.parametrize("is_outside", [False, True])
-def test_a_snapshot_leaves_and_comes_back(rest: RestClient, shared: Path, is_outside: bool) -> None:
+def test_snapshot_is_exported_and_restored(rest: RestClient, shared: Path, is_outside: bool) -> None:
     place = f"file://{shared}/films" if is_outside else "exports/films"
     begun = rest.data("jobs/snapshot/export", **FIRST, targetS3Path=place)
     job = ended(rest, "jobs/snapshot/export/describe", begun["jobId"])
@@ -68,7 +68,7 @@ def test_a_snapshot_leaves_and_comes_back(rest: RestClient, shared: Path, is_out
     assert count(rest, target) == 10
 
 
-def test_what_is_refused(rest: RestClient, shared: Path) -> None:
+def test_invalid_requests_are_rejected(rest: RestClient, shared: Path) -> None:
     for place in (f"file://{shared.parent}/data", f"file://{shared}/../data", f"file://{shared}s", "collection/1", "/"):
         assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path=place)["code"] == 1100, place
     assert rest.ask("jobs/snapshot/export", **FIRST, targetS3Path="exports", externalSpec="{}")["code"] == 10

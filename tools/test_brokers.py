@@ -16,19 +16,19 @@ from tests.support.services import Broker, free_port
 
 ROOT = Path(__file__).resolve().parents[1]
 BROKERS = {"ELANUS_KAFKA": "kafka.sh", "ELANUS_PULSAR": "pulsar.sh"}
-"""What runs the broker that the variable names to the tests."""
+"""The script that starts each broker, by the variable that gives its address to the tests."""
 LOGS = ("kafka", "pulsar")
-CLUSTER_TESTS = ("test_a_deposed_owner_writes_in_vain", "test_the_log_is_killed_amid_writes")
+CLUSTER_TESTS = ("test_late_writes_of_fenced_owner_are_ignored", "test_brokers_are_killed_during_writes")
 
 
 def run_tests(*arguments: str, **variables: str) -> int:
-    """Exit code of pytest."""
+    """Run the broker tests and return the exit code of pytest."""
     words = [sys.executable, "-m", "pytest", "-m", "broker", *arguments]
     return subprocess.call(words, cwd=ROOT, env={**os.environ, **variables})
 
 
 def test_the_log(*arguments: str) -> int:
-    """The log's own tests, on one broker of each kind."""
+    """Run the WAL tests on one broker of each kind."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder, ExitStack() as stack:
         brokers = {}
         for variable, script in BROKERS.items():

@@ -49,7 +49,9 @@ def fit(file: str, piece: Piece, proposal: Proposal, *, is_text: bool, is_json: 
             continue
         if array is None:
             array = pa.nulls(rows, pa.large_string())
-        if field.data_type is DataType.JSON:
+        if field.data_type is DataType.JSON and piece.is_verbatim:
+            given = documents(array, is_any=True, is_verbatim=True)
+        elif field.data_type is DataType.JSON:
             given = _documents(array, is_text=is_text, is_json=is_json)
         elif is_text:
             given = convert(field.data_type, array, proposal.spelling)

@@ -7,9 +7,9 @@ import csv
 import gzip
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from io import TextIOWrapper
+from io import StringIO, TextIOWrapper
 from itertools import islice
 from typing import Any, BinaryIO, Final, Literal, NamedTuple, cast
 
@@ -18,13 +18,15 @@ import numpy.typing as npt
 
 from elanus.base.errors import ElanusError
 from elanus.base.limits import MIB
-from elanus.exchange.table_detection import SAMPLE_ROWS, Block
+from elanus.exchange.table_detection import EMPTY_STRING, SAMPLE_ROWS, Block
 
 VALUE_BYTES_MAX: Final = 16 * MIB
 """Size limit of a value. Without it, an unclosed quote would swallow the rest of the file."""
 BLOCK_ROWS: Final = 4096
 _SAMPLE_BYTES: Final = 256 * 1024
 _BLOCK_BYTES: Final = 4 * MIB
+_UTF8_SHARE_MIN: Final = 0.2
+"""If this share of the non-ASCII lines is valid UTF-8, that is no accident of another encoding."""
 _SEPARATORS: Final = ",;\t|"
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
@@ -34,6 +36,9 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 _BREAK: Final = re.compile(r"\r\n|\r|\n")
+_EXPORTED_HEADER: Final = re.compile(r'"[\w$]+"(?:,"[\w$]+")+\n', re.ASCII)
+_QUOTED: Final = re.compile(r'"[^"]*(?:""[^"]*)*"?')
+_NON_ASCII_LINE: Final = re.compile(rb"(?:^|(?<=[\r\n]))[^\r\n\x80-\xff]*[\x80-\xff][^\r\n]*")
 _HINT: Final = re.compile(r'"?sep=(.)"?\s*', re.I)
 
 
@@ -48,6 +53,8 @@ class Dialect(NamedTuple):
     separator: str
     has_quotes: bool = True
     has_hint: bool = False
+    is_verbatim: bool = False
+    """The file is in the format of `elanus export`, which quotes every string and leaves nulls empty."""
 
 
 def open_bytes(path: str) -> BinaryIO:
@@ -75,8 +82,28 @@ def find_encoding(path: str) -> str:
             decoder.decode(b"", final=True)
             return "utf-8"
         except UnicodeDecodeError:
-            lines = re.findall(rb"[^\n]*[\x80-\xff][^\n]*\n?", head + block)
-    return _guess(b"".join(lines)[:_SAMPLE_BYTES])
+            whole_lines = head[: head.rfind(b"\n") + 1] if file.tell() > len(block) else b""
+            lines = _NON_ASCII_LINE.findall(whole_lines + block)
+    utf8_count = sum(map(_is_utf8, lines))
+    if utf8_count and _UTF8_SHARE_MIN * len(lines) <= utf8_count:
+        raise UnreadableError(
+            f"{path}, line {_first_foreign_line(path)}: this line is not UTF-8, but other lines are. "
+            "Save the whole file in one encoding, or name its --encoding"
+        )
+    return _guess(b"\n".join(lines)[:_SAMPLE_BYTES])
+
+
+def _is_utf8(line: bytes) -> bool:
+    try:
+        line.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def _first_foreign_line(path: str) -> int:
+    with open_bytes(path) as raw, TextIOWrapper(raw, "latin-1") as file:
+        return next(number for number, line in enumerate(file, 1) if not _is_utf8(line.encode("latin-1")))
 
 
 def _guess(text: bytes) -> str:
@@ -99,6 +126,9 @@ def find_dialect(path: str, encoding: str = "", separator: str = "") -> Dialect:
             text = file.read(_SAMPLE_BYTES)
     except (UnicodeError, LookupError) as error:
         raise UnreadableError(f"{path} cannot be read as {encoding}: {error}. Specify its --encoding") from None
+    if encoding == "utf-8-sig" and separator in ("", ",") and _EXPORTED_HEADER.match(text):
+        return Dialect(encoding, ",", is_verbatim=True)
+    csv.field_size_limit(VALUE_BYTES_MAX)
     hint = _HINT.match(text)
     separator = separator or (hint[1] if hint else _separator_of(text))
     return Dialect(encoding, separator, separator != "\t" or _closes_quotes(text), hint is not None)
@@ -109,7 +139,7 @@ def _separator_of(text: str) -> str:
     best = (0.0, 0)
     chosen = ","
     for separator in _SEPARATORS:
-        rows = csv.reader(text.splitlines(keepends=True), delimiter=separator, skipinitialspace=True)
+        rows = csv.reader(StringIO(text, newline=""), delimiter=separator, skipinitialspace=True)
         widths = Counter(len(row) for row in islice(rows, SAMPLE_ROWS) if any(row))
         wide = [(count / widths.total(), width) for width, count in widths.items() if width > 1]
         if wide and max(wide) > best:
@@ -120,7 +150,7 @@ def _separator_of(text: str) -> str:
 def _closes_quotes(text: str) -> bool:
     """Return whether the quotes in tab-separated text enclose values, as opposed to being literal."""
     try:
-        list(csv.reader(text[: text.rfind("\n") + 1].splitlines(keepends=True), delimiter="\t", strict=True))
+        list(csv.reader(StringIO(text[: text.rfind("\n") + 1], newline=""), delimiter="\t", strict=True))
     except csv.Error:
         return False
     return True
@@ -149,7 +179,22 @@ def blocks_of(path: str, dialect: Dialect) -> Iterator[Block]:
 def _opened(path: str, dialect: Dialect) -> Iterator[Any]:
     quoting: Literal[0, 3] = csv.QUOTE_MINIMAL if dialect.has_quotes else csv.QUOTE_NONE
     with open_bytes(path) as raw, TextIOWrapper(raw, dialect.encoding, newline="") as file:
-        yield csv.reader(file, delimiter=dialect.separator, quoting=quoting, skipinitialspace=True, strict=True)
+        lines = _with_empty_strings_marked(file) if dialect.is_verbatim else file
+        yield csv.reader(lines, delimiter=dialect.separator, quoting=quoting, skipinitialspace=True, strict=True)
+
+
+def _with_empty_strings_marked(lines: Iterable[str]) -> Iterator[str]:
+    """Put `EMPTY_STRING` into each quoted empty cell, which `csv` would not tell from an unquoted one."""
+    opening = ""  # A quote, while a value continues from the previous line.
+
+    def marked(cell: re.Match[str]) -> str:
+        is_continued = bool(opening) and cell.start() == 0
+        return f'"{EMPTY_STRING}"' if cell[0] == '""' and not is_continued else cell[0]
+
+    for line in lines:
+        yield _QUOTED.sub(marked, opening + line)[len(opening) :] if '""' in line else line
+        if line.count('"') % 2:
+            opening = "" if opening else '"'
 
 
 def _lines(rows: Sequence[Sequence[str]], first: int, last: int) -> npt.NDArray[np.int64]:

@@ -15,13 +15,12 @@ import pyarrow.csv as pa_csv
 import pyarrow.parquet as pq
 
 from elanus.base.errors import ElanusError
+from elanus.exchange.value_parsing import FORMULA_START
 from elanus.expr.operators.time_zones import to_texts
 from elanus.model.schema import DYNAMIC_FIELD_NAME, CollectionSchema
 from elanus.model.types import DataType
 
 FORMATS: Final = (".parquet", ".jsonl", ".csv")
-_FORMULA: Final = r"^([=+\-@\t\r])"
-"""Matches strings that a spreadsheet would evaluate as a formula."""
 
 
 class UnknownFormatError(ElanusError):
@@ -99,5 +98,5 @@ def _cells(column: pa.Array) -> pa.Array:
         texts = to_texts(np.asarray(pc.fill_null(column.cast(pa.int64()), 0)), "UTC")
         return pc.if_else(column.is_valid(), texts, pa.scalar(None, texts.type))
     if pa.types.is_large_string(kind):
-        return pc.replace_substring_regex(column, _FORMULA, r"'\1")
+        return pc.replace_substring_regex(column, f"^({FORMULA_START})", r"'\1")
     return column

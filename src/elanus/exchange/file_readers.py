@@ -10,8 +10,10 @@ import gzip
 import json
 import mmap
 import os
+import re
 from collections.abc import Callable, Iterator, Sequence
-from datetime import date, datetime
+from contextlib import contextmanager
+from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -21,10 +23,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.ipc
 
+from elanus.base.errors import ElanusError
 from elanus.base.runtime.core_reservation import available_cores
 from elanus.exchange.delimited import UnreadableError, blocks_of, find_dialect, find_encoding, open_bytes
 from elanus.exchange.lancedb_chroma import stored_table
-from elanus.exchange.table_detection import Block, Piece, find_layout, pieces_of
+from elanus.exchange.table_detection import Block, Layout, Piece, find_layout, pieces_of
+from elanus.exchange.value_parsing import first_rounded
+from elanus.exchange.workbooks import read_sheet
 from elanus.rows.from_arrow import SPARSE_TYPE
 from elanus.rows.from_json import WrittenValueError
 from elanus.rows.json_reader import json_objects_of
@@ -33,6 +38,7 @@ from elanus.rows.parquet import READERS_MAX, parquet_batches
 _BATCH_ROWS: Final = 4096
 _HEAD_BYTES: Final = 4096
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _SHEETS: Final = (".xlsx", ".xlsm", ".xls", ".ods")
 _PARQUET: Final = (".parquet", ".pq")
 _ARROW: Final = (".arrow", ".feather", ".ipc")
@@ -62,8 +68,33 @@ class TableSource(NamedTuple):
     is_json: bool = False
 
 
+@contextmanager
+def _reading(path: str) -> Iterator[None]:
+    """Report whatever a parser raises on a damaged file as UnreadableError."""
+    try:
+        yield
+    except (ElanusError, KeyboardInterrupt, GeneratorExit, MemoryError):
+        raise
+    except BaseException as error:  # A panic in a Rust library is no Exception.
+        if isinstance(error, OSError) and error.filename:
+            raise
+        raise UnreadableError(f"{path} cannot be read: {error or type(error).__name__}") from error
+
+
 def open_source(path: str, choices: Choices) -> TableSource:
-    """Open a source, choosing the reader by file extension. Raises UnreadableError or OSError."""
+    """Open a file in the format that its extension names. Raises UnreadableError or OSError, also while it is read."""
+    with _reading(path):
+        source = _open(path, choices)
+
+    def read() -> Iterator[Piece]:
+        with _reading(path):
+            yield from source.read()
+
+    return source._replace(read=read)
+
+
+def _open(path: str, choices: Choices) -> TableSource:
+    notes: list[str] = []
     name = path.lower().removesuffix(".gz")
     if (batches := stored_table(path)) is not None:
         return TableSource(path, False, False, lambda: _pieces(batches()), [])
@@ -76,11 +107,10 @@ def open_source(path: str, choices: Choices) -> TableSource:
     if name.endswith(_OBJECTS):
         are_lines = name.endswith((".jsonl", ".ndjson"))
         return TableSource(
-            path, False, False, lambda: _pieces(_objects(path, are_lines, choices.encoding)), [], is_json=True
+            path, False, False, lambda: _pieces(_objects(path, are_lines, choices.encoding, notes)), notes, is_json=True
         )
     if name.endswith(_SHEETS):
-        notes: list[str] = []
-        sheet = _sheet(path, notes)
+        sheet = read_sheet(path, notes)
         return _text_source(path, lambda: iter((sheet,)), notes, has_commas=True)
     dialect = find_dialect(path, choices.encoding, choices.separator)
     notes = (
@@ -88,54 +118,27 @@ def open_source(path: str, choices: Choices) -> TableSource:
         if dialect.encoding.startswith("utf-")
         else [f"read as {dialect.encoding}; if that is wrong, specify its --encoding"]
     )
-    return _text_source(path, lambda: blocks_of(path, dialect), notes, has_commas=dialect.separator == ",")
+    return _text_source(
+        path,
+        lambda: blocks_of(path, dialect),
+        notes,
+        has_commas=dialect.separator == ",",
+        is_verbatim=dialect.is_verbatim,
+    )
 
 
 def _text_source(
-    path: str, blocks: Callable[[], Iterator[Block]], notes: list[str], *, has_commas: bool
+    path: str, blocks: Callable[[], Iterator[Block]], notes: list[str], *, has_commas: bool, is_verbatim: bool = False
 ) -> TableSource:
     first = next(blocks(), None)
-    layout = find_layout(first) if first else None
+    if first and is_verbatim:
+        layout: Layout | None = Layout(tuple(first.rows[0]), 2, (), is_verbatim=True)
+    else:
+        layout = find_layout(first) if first else None
     if layout is None or not layout.names:
         raise UnreadableError(f"{path}: no table was found in the file")
     notes += layout.notes
-
-    def note(text: str) -> None:
-        if text not in notes:
-            notes.append(text)
-
-    return TableSource(path, True, has_commas, lambda: pieces_of(path, blocks(), layout, note), notes)
-
-
-def _sheet(path: str, notes: list[str]) -> Block:
-    """Return the workbook's sheet with the most filled cells, as strings."""
-    try:
-        from python_calamine import CalamineError, CalamineWorkbook
-    except ImportError:
-        raise UnreadableError(f"{path}: spreadsheets need a package: pip install 'elanus[sheets]'") from None
-    try:
-        book = CalamineWorkbook.from_path(path)
-        sheets = {name: book.get_sheet_by_name(name).to_python(skip_empty_area=False) for name in book.sheet_names}
-    except CalamineError as error:
-        raise UnreadableError(f"{path}: {error}") from None
-    filled = {name: rows for name, rows in sheets.items() if any(any(cell != "" for cell in row) for row in rows)}
-    if not filled:
-        raise UnreadableError(f"{path}: no table was found in the file")
-    chosen = max(filled, key=lambda name: sum(cell != "" for row in filled[name] for cell in row))
-    if len(filled) > 1:
-        notes.append(f"only the sheet {chosen} is read, not {', '.join(filled.keys() - {chosen})}")
-    rows = [[_cell(value) for value in row] for row in filled[chosen]]
-    return Block(np.arange(1, len(rows) + 1), rows)
-
-
-def _cell(value: Any) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, float) and value.is_integer():
-        return str(int(value))
-    if isinstance(value, datetime) and value.time() == datetime.min.time():
-        return value.date().isoformat()
-    return value.isoformat() if isinstance(value, date) else str(value)
+    return TableSource(path, True, has_commas, lambda: pieces_of(path, blocks(), layout, partial(_note, notes)), notes)
 
 
 # --- typed formats --------------------------------------------------------------------------------------------------
@@ -169,11 +172,11 @@ def _arrow(path: str) -> Iterator[pa.RecordBatch]:
                 raise UnreadableError(f"{path}: {error}") from None
 
 
-def _objects(path: str, are_lines: bool, encoding: str) -> Iterator[pa.RecordBatch]:
+def _objects(path: str, are_lines: bool, encoding: str, notes: list[str]) -> Iterator[pa.RecordBatch]:
     data = _contents(path, encoding or find_encoding(path))
     is_list = bytes(data[:_HEAD_BYTES]).lstrip().startswith(b"[")
     try:
-        found = json_objects_of(data, are_lines=are_lines and not is_list, decode=_object)
+        found = json_objects_of(data, are_lines=are_lines and not is_list, decode=partial(_object, notes))
         first, second = next(found, []), next(found, None)
         if len(first) == 1 and second is None and not are_lines and not is_list:
             first = _rows_within(first[0]) or first
@@ -193,15 +196,24 @@ def _contents(path: str, encoding: str) -> memoryview:
     return memoryview(data if encoding == "utf-8" else data.decode(encoding).encode())
 
 
-def _object(text: memoryview) -> dict[str, Any]:
-    """Parse a JSON object. Also accept the NaN and Infinity that Python writes, as null."""
+def _object(notes: list[str], text: memoryview) -> dict[str, Any]:
+    """Decode one object, accepting Python's NaN (as null) and JavaScript's halves of surrogate pairs (as U+FFFD)."""
     try:
         return _OBJECT.decode(text)
     except msgspec.DecodeError:
-        found = json.loads(bytes(text), parse_constant=lambda name: None)
+        found = json.loads(bytes(text), parse_constant=lambda name: _note(notes, f"{name} is read as null"))
         if not isinstance(found, dict):
             raise
+    repaired, count = _SURROGATE.subn("\ufffd", json.dumps(found, ensure_ascii=False))
+    if not count:
         return found
+    _note(notes, "a string has half of a surrogate pair, such as a cut emoji, which is read as U+FFFD")
+    return dict(json.loads(repaired))
+
+
+def _note(notes: list[str], text: str) -> None:
+    if text not in notes:
+        notes.append(text)
 
 
 def _rows_within(found: dict[str, Any]) -> list[dict[str, Any]] | None:
@@ -217,7 +229,8 @@ def _batch(rows: Sequence[dict[str, Any]]) -> pa.RecordBatch:
 
 def _values(values: list[Any]) -> pa.Array:
     """Convert JSON values to an Arrow array, or to JSON documents if they are objects or of mixed types."""
-    if not any(isinstance(value, dict) for value in values):
+    kinds = set(map(type, values))
+    if dict not in kinds and not {bool, float} <= kinds:  # Arrow would turn true into 1.0.
         try:
             return pa.array(values)
         except (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError):
@@ -239,7 +252,9 @@ def plain_column(array: pa.Array) -> pa.Array:
     if pa.types.is_struct(kind) or pa.types.is_map(kind):
         return _encoded([dict(one) if isinstance(one, list) else one for one in array.to_pylist()])
     if pa.types.is_decimal(kind):
-        return array.cast(pa.float64())
+        texts = array.cast(pa.large_string())
+        values = texts.cast(pa.float64())
+        return values if first_rounded(texts, values) is None else texts
     if pa.types.is_date(kind) or pa.types.is_timestamp(kind):
         times = array.cast(pa.timestamp("us", getattr(kind, "tz", None)), safe=False)
         return times if times.type.tz else pc.assume_timezone(times, "UTC")

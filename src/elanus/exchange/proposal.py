@@ -118,7 +118,7 @@ def read_proposal(text: str) -> Proposal:
 
 def shown(proposal: Proposal, examples: Mapping[str, Sequence[str]], notes: Sequence[str] = ()) -> str:
     """Format the proposal as TOML, with example values of each field in comments."""
-    lines = [f"# {note}" for note in notes]
+    lines = [f"# {_one_line(note)}" for note in notes]
     plain = {"collection": proposal.collection, "decimal": proposal.decimal, "dates": str(proposal.dates)}
     roles = {"words": proposal.words, "embed": proposal.embed}
     lines += [f"{name} = {_toml(value)}" for name, value in (plain | {k: v for k, v in roles.items() if v}).items()]
@@ -140,8 +140,12 @@ def _toml(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
+def _one_line(value: str) -> str:
+    return " ".join("".join(one if one.isprintable() else " " for one in value).split())
+
+
 def _example(value: str) -> str:
-    text = " ".join("".join(one if one.isprintable() else " " for one in value).split())
+    text = _one_line(value)
     return text if len(text) <= 24 else f"{text[:23]}…"
 
 
@@ -189,6 +193,7 @@ def survey(sources: Sequence[TableSource], progress: Callable[[int], None]) -> S
             for name, array in piece.columns.items():
                 column = columns.setdefault(name, ColumnSurvey(name))
                 column.has_nulls |= column.count == 0 and row_count > 0
+                column.is_verbatim |= piece.is_verbatim
                 column.see(array, piece.lines, is_text=source.is_text, is_json=source.is_json)
                 if KEY_NAME.fullmatch(name) and not column.has_nulls:
                     column.kept.append(array)

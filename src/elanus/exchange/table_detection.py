@@ -21,6 +21,8 @@ SAMPLE_ROWS: Final = 200
 """Number of rows from which the layout is detected."""
 UNNAMED: Final = "column_"
 """Prefix of the generated name of an unnamed column, followed by its number."""
+EMPTY_STRING: Final = "\ud800"
+"""Marks a quoted empty cell in a verbatim file. No decoded text contains this character."""
 _TOTALS: Final = re.compile(r"(grand |sub)?totals?|sums?|summe|gesamt|insgesamt|total général|totale|average", re.I)
 _YEAR: Final = re.compile(r"(1[89]|20)\d\d")
 
@@ -52,6 +54,8 @@ class Piece(NamedTuple):
     columns: Mapping[str, pa.Array]
     lines: npt.NDArray[np.int64]
     faults: tuple[RowFault, ...] = ()
+    is_verbatim: bool = False
+    """The cells are as `elanus export` wrote them: not trimmed, and an empty string is not null."""
 
 
 class Layout(NamedTuple):
@@ -60,6 +64,7 @@ class Layout(NamedTuple):
     names: tuple[str, ...]
     first_line: int
     notes: tuple[str, ...]
+    is_verbatim: bool = False
 
 
 def find_layout(block: Block) -> Layout:
@@ -136,27 +141,31 @@ def pieces_of(file: str, blocks: Iterable[Block], layout: Layout, note: Callable
     held: Piece | None = None
     for block in blocks:
         begin = int(np.searchsorted(block.lines, layout.first_line))
-        piece = _piece(file, Block(block.lines[begin:], block.rows[begin:]), layout.names)
+        piece = _piece(file, Block(block.lines[begin:], block.rows[begin:]), layout)
         if len(piece.lines) or piece.faults:
             if held is not None:
                 yield held
             held = piece
     if held is not None:
-        yield _without_totals(held, note)
+        yield held if layout.is_verbatim else _without_totals(held, note)
 
 
-def _piece(file: str, block: Block, names: tuple[str, ...]) -> Piece:
-    lines, rows = block.lines, block.rows
+def _piece(file: str, block: Block, layout: Layout) -> Piece:
+    lines, rows, names = block.lines, block.rows, layout.names
     faults: tuple[RowFault, ...] = ()
     if not set(map(len, rows)) <= {len(names)}:
         lines, rows, faults = _of_width(file, block, len(names))
     columns = zip(*rows, strict=True) if rows else ((),) * len(names)
-    texts = [trimmed(pa.array(column, pa.large_string())) for column in columns]
+    texts = [_verbatim(one) if layout.is_verbatim else trimmed(pa.array(one, pa.large_string())) for one in columns]
     is_empty = np.logical_and.reduce([np.asarray(text.is_null()) for text in texts])
     if is_empty.any():
         texts = [text.filter(pa.array(~is_empty)) for text in texts]
         lines = lines[~is_empty]
-    return Piece(dict(zip(names, texts, strict=True)), lines, faults)
+    return Piece(dict(zip(names, texts, strict=True)), lines, faults, layout.is_verbatim)
+
+
+def _verbatim(cells: Sequence[str]) -> pa.Array:
+    return pa.array(["" if cell == EMPTY_STRING else cell or None for cell in cells], pa.large_string())
 
 
 def _of_width(

@@ -17,6 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.exchange.delimited import UnreadableError
+from elanus.exchange.lossy_values import Doubt, LossyValues
 from elanus.exchange.value_parsing import DateOrder, Spelling, convert
 from elanus.model.types import DataType
 from elanus.rows.schema import INTEGER_RANGES
@@ -30,6 +31,8 @@ _DECIMALS: Final = (".", ",")
 _ORDERS: Final = (DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST)
 _ELEMENTS: Final = (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.VARCHAR)
 """The array element types. Lists of anything else, such as objects, become JSON."""
+_FLOAT_EXACT_MAX, _DOUBLE_EXACT_MAX = 1 << 24, 1 << 53
+"""Every integer up to these is exact as a float32 and as a float64."""
 _HOPELESS: Final = 100
 """A type that has matched no value is abandoned after this many mismatches."""
 
@@ -58,13 +61,6 @@ class ColumnType(NamedTuple):
     note: str = ""
 
 
-class Doubt(NamedTuple):
-    """An ambiguous or mismatching value and its line."""
-
-    line: int
-    value: str
-
-
 class ColumnSurvey:
     """Type statistics of one column, accumulated over all chunks."""
 
@@ -91,6 +87,11 @@ class ColumnSurvey:
         self.wrong: dict[Way, tuple[int, Doubt | None]] = dict.fromkeys(_WAYS, (0, None))
         self.doubts: dict[tuple[Way, Way], Doubt] = {}
         self.kept: list[pa.Array] = []
+        self.is_verbatim = False
+        """The column is from a CSV file in the format of `elanus export`."""
+        self._lossy = LossyValues(name)
+        self._largest_integer = 0
+        """The largest magnitude among typed integers, also those inside lists."""
 
     # --- collecting -------------------------------------------------------------------------------------------------
     def see(self, array: pa.Array, lines: npt.NDArray[np.int64], *, is_text: bool, is_json: bool = False) -> None:
@@ -110,6 +111,10 @@ class ColumnSurvey:
             self._try_ways(present, lines[np.asarray(array.is_valid())])
         if not is_text:
             self.types.add(array.type)
+            numbers = present.flatten() if pa.types.is_large_list(array.type) else present
+            if pa.types.is_integer(numbers.type):
+                extremes = pc.min_max(numbers).as_py().values()
+                self._largest_integer = max(self._largest_integer, *(abs(one or 0) for one in extremes))
             if pa.types.is_large_list(array.type):
                 self.widths |= set(pc.unique(pc.list_value_length(present)).to_pylist())
                 self.has_null_elements |= present.flatten().null_count > 0
@@ -135,6 +140,8 @@ class ColumnSurvey:
                 self.wrong[way] = (count + int(is_wrong.sum()), first)
             elif way[0] is DataType.FLOAT_VECTOR:
                 self.widths |= set(pc.unique(pc.list_value_length(found.values.drop_null())).to_pylist())
+            if not is_wrong.any():
+                self._lossy.see(present, lines, way, found)
             self.has_nulls |= not is_wrong.any() and found.values.null_count > 0
         for one, other in _RIVALS:
             if (one, other) not in self.doubts and one in results and other in results:
@@ -173,12 +180,26 @@ class ColumnSurvey:
             return ColumnType(DataType.VARCHAR)
         for kind in (DataType.BOOL, DataType.INT64, DataType.DOUBLE, DataType.TIMESTAMPTZ):
             if self._fits(_way(kind, spelling)):
-                return ColumnType(kind)
-        if self._fits((DataType.FLOAT_VECTOR, Spelling())) and len(self.widths) == 1 and min(self.widths) > 1:
+                return self._converted(kind, spelling)
+        is_vector = self._fits((DataType.FLOAT_VECTOR, Spelling())) and len(self.widths) == 1 and min(self.widths) > 1
+        if is_vector and not self._lossy.loss(DataType.FLOAT_VECTOR, spelling):
             return ColumnType(DataType.FLOAT_VECTOR, min(self.widths))
         if self._fits((DataType.JSON, Spelling())):
-            return ColumnType(DataType.JSON)
+            return self._converted(DataType.JSON, spelling)
         return ColumnType(DataType.VARCHAR, note=self._near_miss(spelling))
+
+    def _converted(self, kind: DataType, spelling: Spelling) -> ColumnType:
+        """Return `kind`, which all strings fit, with a note on every guess; or VARCHAR if `kind` would lose data."""
+        loss, doubt = self._lossy.loss(kind, spelling), self.doubt(DataType.DOUBLE if kind.is_number else kind)
+        if doubt is not None and self.is_verbatim and kind is DataType.TIMESTAMPTZ:
+            loss = f"{doubt}, which can be read in two ways"
+        if loss:
+            return ColumnType(DataType.VARCHAR, note=f"{self.name} is text, not {kind.name}: {loss}")
+        guesses = self._lossy.guesses(kind)
+        if doubt is not None and (kind is DataType.TIMESTAMPTZ or "," in doubt.value or spelling.decimal == ","):
+            read = convert(kind, pa.array([doubt.value], pa.large_string()), spelling).values[0].as_py()
+            guesses.append(f"{doubt}, which is read as {read}")
+        return ColumnType(kind, note=f"{self.name}: {'; '.join(guesses)}" if guesses else "")
 
     def _near_miss(self, spelling: Spelling) -> str:
         for kind, word in ((DataType.DOUBLE, "numbers"), (DataType.TIMESTAMPTZ, "times")):
@@ -189,7 +210,7 @@ class ColumnSurvey:
 
     def _found_typed(self, spelling: Spelling) -> ColumnType:
         kinds = {_kind_of(one) for one in self.types}
-        if kinds == {DataType.INT64, DataType.DOUBLE}:
+        if kinds == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             return ColumnType(DataType.DOUBLE)
         if len(kinds) > 1:
             return ColumnType(DataType.JSON, note=f"{self.name} has values of several types")
@@ -201,21 +222,26 @@ class ColumnSurvey:
         if kind is DataType.VARCHAR and self.says_something:
             # Typed formats have numbers, but often no timestamps.
             if self._fits(_way(DataType.TIMESTAMPTZ, spelling)):
-                return ColumnType(DataType.TIMESTAMPTZ)
+                return self._converted(DataType.TIMESTAMPTZ, spelling)
             if not self.has_strings and self._fits((DataType.JSON, Spelling())):
-                return ColumnType(DataType.JSON)
+                return self._converted(DataType.JSON, spelling)
             are_numbers = self._fits(_way(DataType.DOUBLE, spelling))
             return ColumnType(kind, note=f"{self.name} has numbers, but as texts" if are_numbers else "")
         if kind is not DataType.ARRAY:
             return ColumnType(kind)
         elements = {_kind_of(one.value_type) for one in self.types} - {DataType.NONE}
-        if elements == {DataType.INT64, DataType.DOUBLE}:
+        if elements == {DataType.INT64, DataType.DOUBLE} and self._largest_integer <= _DOUBLE_EXACT_MAX:
             elements = {DataType.DOUBLE}
         element = elements.pop() if len(elements) == 1 else DataType.JSON
         is_named = any(word in self.name.lower() for word in ("vec", "emb"))
         width = min(self.widths) if len(self.widths) == 1 else 0
         is_vector = is_named or (width >= VECTOR_NUMBERS_MIN and not self.has_null_elements)
-        if element in (DataType.INT64, DataType.DOUBLE) and width > 1 and is_vector:
+        if (
+            element in (DataType.INT64, DataType.DOUBLE)
+            and width > 1
+            and is_vector
+            and self._largest_integer <= _FLOAT_EXACT_MAX
+        ):
             return ColumnType(DataType.FLOAT_VECTOR, width)
         if element not in _ELEMENTS or max(self.widths, default=0) > 4096:
             return ColumnType(DataType.JSON)
@@ -248,7 +274,7 @@ def _kind_of(kind: pa.DataType) -> DataType:
 
 
 def _shown(value: Any) -> str:
-    return value.decode() if isinstance(value, bytes) else str(value)
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
 def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, has_commas: bool) -> Spelling:
@@ -257,7 +283,7 @@ def choose_spelling(columns: Iterable[ColumnSurvey], asked: Sequence[str], *, ha
     `has_commas` means that the separator is a comma, so the decimal mark defaults to a point. Raises UnreadableError,
     naming a value, if the choice is ambiguous.
     """
-    seen = list(columns)
+    seen = [column for column in columns if not column.is_verbatim]
     votes = Counter(vote for column in seen for vote in column.votes())
     chosen: list[str] = []
     for choices, kind, option in (

@@ -42,8 +42,10 @@ class Converted(NamedTuple):
 
 ABSENT: Final = ("", "na", "n/a", "#n/a", "nan", "null", "none", "nil", "-", "--", "?", "\\n", "<na>", "nat")
 """Lower-case markers that mean null in a column that is not text."""
-MASKED_FORMULA: Final = r"^'([=+\-@\t\r])"
-"""Matches a formula-like string that was escaped with an apostrophe for spreadsheets."""
+FORMULA_START: Final = r"'*[=+\-@\t\r]"
+"""The start of a string that a spreadsheet would run as a formula, or that looks like such a string after masking."""
+MASKED_FORMULA: Final = f"^'({FORMULA_START})"
+"""Such a string in a CSV file, where one more apostrophe masks it."""
 _TRUTHS: Final = {"true": True, "yes": True, "false": False, "no": False}
 _BLANKS: Final = " \t\r\n\v\f\0\u00a0\ufeff\u200b"
 _GROUPED: Final = (
@@ -52,6 +54,8 @@ _GROUPED: Final = (
 _WHOLE: Final = r"^-?(?:0|[1-9]\d{0,18})$"
 _EXACT_MAX: Final = 1 << 53
 """Every integer up to this value is exactly representable as float64."""
+_DOUBLE_DIGITS: Final = 15
+"""A double holds every number with this many significant digits."""
 _LARGEST: Final = str((1 << 63) - 1)
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _TIME: Final = (
@@ -109,7 +113,8 @@ def _present(texts: pa.Array) -> pa.Array:
 def _plain(texts: pa.Array) -> pa.Array:
     """Normalize Unicode digits, spaces and minus signs, and replace null markers with null."""
     if not pc.all(pc.string_is_ascii(texts), min_count=0).as_py():
-        texts = pc.replace_substring(pc.utf8_normalize(texts, form="NFKC"), "\u2212", "-")
+        normal = pc.replace_substring(pc.utf8_normalize(texts, form="NFKC"), "\u2212", "-")
+        texts = pc.if_else(pc.match_substring_regex(texts, r"\p{No}"), texts, normal)  # 10² is not 102.
     return _present(texts)
 
 
@@ -135,10 +140,35 @@ def numbers(texts: pa.Array, decimal: str) -> Converted:
     """
     point, groups = (r"\.", ",") if decimal == "." else (",", r"\.")
     is_right = _matches(texts, _GROUPED.format(point=point, groups=groups))
-    digits = pc.replace_substring_regex(_only(texts, is_right), f"[{groups}' ]", "")
-    values = pc.cast(digits if decimal == "." else pc.replace_substring(digits, ",", "."), pa.float64())
+    values = pc.cast(_ungrouped(_only(texts, is_right), decimal), pa.float64())
     is_finite = np.asarray(pc.fill_null(pc.is_finite(values), True))
     return Converted(values, is_right & is_finite)
+
+
+def _ungrouped(texts: pa.Array, decimal: str) -> pa.Array:
+    """Remove thousands separators and make the decimal mark a point."""
+    digits = pc.replace_substring_regex(texts, "[,' ]" if decimal == "." else "[.' ]", "")
+    return digits if decimal == "." else pc.replace_substring(digits, ",", ".")
+
+
+def first_rounded(texts: pa.Array, values: pa.Array, decimal: str = ".") -> int | None:
+    """Return the position of the first number that loses significant digits as the double in `values`, if any.
+
+    A double that a program printed with many digits loses none: printing it again gives the same digits.
+    """
+    is_long = pc.and_(pc.greater(pc.binary_length(texts), _DOUBLE_DIGITS), pc.is_valid(values))
+    places = np.flatnonzero(np.asarray(pc.fill_null(is_long, False)))
+    written = _significant_digits(_ungrouped(_plain(texts.take(places)), decimal))
+    shortest = _significant_digits(pc.cast(values.take(places), texts.type))
+    for index in np.flatnonzero(np.asarray(pc.not_equal(written, shortest))).tolist():
+        digits, value = written[index].as_py(), values[places[index]].as_py()
+        if f"{abs(value):.{len(digits) - 1}e}".partition("e")[0].replace(".", "") != digits:
+            return int(places[index])
+    return None
+
+
+def _significant_digits(texts: pa.Array) -> pa.Array:
+    return pc.utf8_trim(pc.replace_substring_regex(texts, r"[eE].*|[-.]", ""), characters="0")
 
 
 def _integers(texts: pa.Array, decimal: str) -> Converted:
@@ -147,6 +177,7 @@ def _integers(texts: pa.Array, decimal: str) -> Converted:
     if len(_LARGEST) <= (pc.max(pc.utf8_length(texts)).as_py() or 0):
         digits = pc.utf8_ltrim(texts, characters="-")
         is_larger = pc.and_(pc.equal(pc.utf8_length(digits), len(_LARGEST)), pc.greater(digits, _LARGEST))
+        is_larger = pc.and_(is_larger, pc.not_equal(texts, str(-(1 << 63))))
         is_plain &= ~np.asarray(pc.fill_null(is_larger, False))
     exact = pc.cast(_only(texts, is_plain), pa.int64())
     if is_plain.all():
@@ -210,9 +241,9 @@ def vectors(texts: pa.Array) -> Converted:
     return Converted(pa.LargeListArray.from_arrays(offsets, floats, mask=nulls), is_right)
 
 
-def documents(texts: pa.Array, *, is_any: bool = False) -> Converted:
+def documents(texts: pa.Array, *, is_any: bool = False, is_verbatim: bool = False) -> Converted:
     """Validate JSON objects and arrays, or with `is_any` all JSON values, and return them as texts."""
-    texts = _present(texts)
+    texts = pc.if_else(pc.equal(texts, "null"), texts, _present(texts)) if is_verbatim else _present(texts)
     if is_any:
         texts, is_right = pc.replace_substring_regex(texts, MASKED_FORMULA, r"\1"), np.ones(len(texts), np.bool_)
     else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import csv
+import io
 import logging
 import os
 import shlex
@@ -15,8 +16,10 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+import pyarrow as pa
+
 from elanus.app.commands.bucket_files import brought, is_in_bucket, sent
-from elanus.app.embedded import connect
+from elanus.app.embedded import connect, store_directory
 from elanus.app.server.data_directory import META_NAME, is_of_milvus_lite
 from elanus.base.errors import ElanusError
 from elanus.exchange.client import MilvusServer
@@ -52,6 +55,8 @@ def _told() -> Iterator[None]:
         yield
     except OSError as error:
         raise ElanusError(f"{error.filename or 'a file'}: {error.strerror or error}") from error
+    except (pa.ArrowException, OverflowError, UnicodeError) as error:
+        raise ElanusError(f"a value cannot be converted: {error}") from error
 
 
 @contextmanager
@@ -104,6 +109,8 @@ def _progress(doing: str, row_count: int | None = None) -> Iterator[Callable[[in
 @_told()
 def take_in(given: argparse.Namespace) -> None:
     """Run `elanus import`."""
+    if isinstance(sys.stdout, io.TextIOWrapper):  # A redirected proposal is a TOML file, which must be UTF-8.
+        sys.stdout.reconfigure(encoding=None if sys.stdout.isatty() else "utf-8", errors="backslashreplace")
     stores = [path for path in given.files if _is_store(path)]
     if stores:
         if len(given.files) > 1:
@@ -122,7 +129,7 @@ def _take_in(given: argparse.Namespace, sources: Sequence[TableSource]) -> None:
         raise BadRowsError(f"there are no rows in {', '.join(given.files)}")
     asked = [one for one in (given.decimal, given.dates) if one]
     if given.schema:
-        proposal = read_proposal(Path(given.schema).read_text(encoding="utf-8"))
+        proposal = read_proposal(Path(given.schema).read_text(encoding="utf-8-sig"))
     else:
         name, embed = given.into or collection_name(given.files), given.embed or ""
         proposal = propose(
@@ -233,7 +240,7 @@ def _import_to(
     with _BadRows(given.skip_bad, proposal) as bad, _progress("Writing", row_count) as progress:
         batches = fitted_batches(sources, proposal, bad.take)
         is_handed_over = not is_there and "://" not in given.to and row_count >= HANDED_OVER_ROWS_MIN
-        objects = f"{os.path.realpath(given.to)}/objects" if is_handed_over else ""
+        objects = f"{store_directory(given.to)}/objects" if is_handed_over else ""
         written = fill(client, proposal, batches, progress, replace=is_there and has_own_keys, objects=objects)
     took_s = time.monotonic() - began_s
     _say(f"{written:,} rows are in {proposal.collection}, after {took_s:.1f} s ({written / took_s:,.0f} rows/s).")
@@ -248,6 +255,12 @@ def _shown(proposal: Proposal, found: Surveyed, sources: Sequence[TableSource], 
     notes += [f"{proposal.collection} is there already; rows with the same keys are replaced"] if is_there else []
     notes += [f"it has no field for {', '.join(left_out)}"] if left_out else []
     notes += [note for column in found.columns.values() if (note := column.found(proposal.spelling).note)]
+    notes += [
+        f"{name} is not nullable, so its missing values become empty strings"
+        for name, field in proposal.fields.items()
+        if field.data_type.is_string and not (field.nullable or field.key or name == proposal.embed)
+        if (surveyed := found.columns.get(field.source or name)) and surveyed.has_nulls
+    ]
     examples = {
         name: found.columns[field.source or name].examples
         for name, field in proposal.fields.items()

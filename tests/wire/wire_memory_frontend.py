@@ -396,5 +396,8 @@ class MemoryFrontend:
     async def restrictions(self) -> tuple[Restriction, ...]:
         return ()
 
+    async def resolve_analyzer(self, parameters: str) -> str:
+        return parameters
+
     async def unhealthy_reasons(self) -> tuple[str, ...]:
         return ()

@@ -1,31 +1,33 @@
-"""Every behaviour of the log on a message broker within small bounds: messages late, twice, out of order or lost,
-answers that name a copy, owners that overlap, truncation, a follower that answers Strong reads.
+"""Bounded model check of the WAL on a message broker.
 
-What counts is decided by the production code itself (`elanus.wal.mq.fencing.accept`), which the switches bend. There is
-one topic, to which anybody may append at any time. Each owner takes over when the coordinator has given out its term.
-Two of the same term are two attempts at one term, which no coordinator wants and the log still has to bear. A message
-that was sent is stored at any later time, or never; some are stored a second time, still later.
-Breadth-first search visits every reachable state, so the counter-example of a rule left out is a shortest one.
+The model covers delayed, duplicated, reordered and lost messages, acknowledgements that name a duplicate, overlapping
+owners, truncation, and a follower that serves Strong reads.
 
-What must hold
-  kept      whoever serves under a term has found every record of a lower one that is ever acknowledged
-  ordered   what an opener finds of a term has consecutive numbers
-  denied    a record whose sender was told that it is certainly not written is never found
-  calm      nobody who may serve takes a log that is whole for a damaged one
-  strong    a follower that answers a read knows every record that was acknowledged before the read came
+The production code (`elanus.wal.mq.fencing.accept`) decides which messages are accepted; the rule switches weaken it.
+There is one topic, to which any process may append at any time. Each owner takes over once the coordinator has issued
+its term. Two owners with the same term are two attempts at that term, which the coordinator never intends but the log
+must tolerate. A sent message is stored at any later time, or never; some are stored again later. Breadth-first search
+visits every reachable state, so each counterexample is a shortest one.
 
-Rules (each a switch)
-  higher_open    an OPEN counts only with a term above the current one
-  current_term   data count only with the current term
-  next_number    data count only with the next number of their term
-  cut            who begins to read after a truncation takes the term from the first data
-  own_token      an opener serves if the current term was opened by its own OPEN, not by one like it
-  read_gap       an owner reads what stands between its messages, and does not go by the broker's answer
-  deny_by_term   "certainly not written" is said when a higher term is current, not when a message did not count
-  keep_one       truncation keeps one record that is not needed any more
-  own_mark       a follower answers when it has read a message of its own, not as far as the broker says the log goes
+Invariants
+  kept      an owner that serves has found every record of a lower term that is ever acknowledged
+  ordered   the records that an opener finds of one term have consecutive numbers
+  denied    a record reported to its sender as certainly not written is never found
+  calm      an owner that may serve never reports an intact log as damaged
+  strong    a follower that serves a read has every record acknowledged before the read arrived
 
-That the opener asks the meta store for its term once more (`confirm`) is no switch: here it only spares alarms.
+Rules (each can be switched off)
+  higher_open    an OPEN is accepted only with a term above the current one
+  current_term   data is accepted only with the current term
+  next_number    data is accepted only with the next sequence number of its term
+  cut            a reader that starts after a truncation takes the term from the first data message
+  own_token      an opener serves only if its own OPEN, not an identical one, started the current term
+  read_gap       an owner reads back the messages between its own instead of trusting the broker's acknowledgement
+  deny_by_term   "certainly not written" requires a higher current term, not merely a rejected message
+  keep_one       truncation keeps one record that is no longer needed
+  own_mark       a follower serves after reading its own marker message, not the end offset that the broker reports
+
+The opener's second term check in the meta store (`confirm`) is not a switch: here it only prevents false alarms.
 
 Run it: python models/broker_log.py
 """
@@ -61,11 +63,11 @@ class Rules:
 @dataclass(frozen=True)
 class Bounds:
     terms: tuple[int, ...] = (1, 2)
-    """Of the owners, in the order in which they may begin."""
+    """The owners' terms, in the order in which they may start."""
     records: int = 1
     """Per owner."""
     copies: int = 0
-    """So many messages are stored twice."""
+    """The number of messages that are stored twice."""
     truncates: bool = False
     follower: bool = False
 
@@ -86,7 +88,7 @@ CHECKED = (
     Bounds(copies=2, follower=True),
     Bounds(records=2, copies=1, truncates=True),
 )
-# Take minutes: for `python models/broker_log.py`, not for tests.
+# These take minutes: for `python models/broker_log.py`, not for tests.
 WIDE = (
     Bounds(records=2, copies=2),
     Bounds(records=3, truncates=True),
@@ -96,8 +98,11 @@ WIDE = (
 
 
 class Owner(NamedTuple):
-    """`last`, `standing`, `counted`: how far it has put the topic through the rule, and which of its own messages
-    counted. `found`: what it recovered."""
+    """An owner's state.
+
+    `last` is how far it has applied the acceptance rule, `standing` the result, `counted` its own accepted messages,
+    and `found` the records it recovered.
+    """
 
     serving: bool
     sent: int
@@ -109,9 +114,12 @@ class Owner(NamedTuple):
 
 
 class State(NamedTuple):
-    """Everything. Messages stand at their places in `log`; those below `first` were truncated. `flying`: messages on
-    their way, of which `copies` may still be stored twice. `opening`: owners whose OPEN was sent. `wanted`: what was
-    acknowledged when the one Strong read came."""
+    """The whole model state.
+
+    `log` holds messages by offset; those below `first` were truncated. `flying` are the messages in flight, of which
+    `copies` may still be stored twice. `opening` are the owners whose OPEN was sent. `wanted` are the records that were
+    acknowledged when the one Strong read arrived.
+    """
 
     log: tuple[Claim, ...]
     first: int
@@ -132,7 +140,7 @@ MARK = Claim(Kind.MARK, 0, 0, 0)
 
 
 def initial(bounds: Bounds) -> State:
-    """The first owner serves an empty log."""
+    """Return the state in which the first owner serves an empty log."""
     opened = Claim(Kind.OPEN, bounds.terms[0], 0, 1)
     standing = accept(WHOLE, opened)
     assert standing is not None
@@ -155,7 +163,7 @@ def initial(bounds: Bounds) -> State:
 
 
 def counts(rules: Rules, standing: Standing, claim: Claim) -> Standing | None:
-    """`accept`, without the rules that are switched off."""
+    """Apply `accept` without the rules that are switched off."""
     kind, term, number, token = claim
     if kind == Kind.OPEN and not rules.higher_open:
         return Standing(term, 0, token, standing.cut)
@@ -167,7 +175,7 @@ def counts(rules: Rules, standing: Standing, claim: Claim) -> Standing | None:
 
 
 def count(rules: Rules, state: State, through: int) -> tuple[Standing, list[tuple[int, Record]]]:
-    """What counts up to a message, as who begins to read now sees it: the standing, and the records with places."""
+    """Read up to `through` as a new reader would; return the standing and the accepted records with their offsets."""
     standing = CUT if state.first and rules.cut else WHOLE
     found = []
     for place in range(state.first, through + 1):
@@ -181,12 +189,12 @@ def count(rules: Rules, state: State, through: int) -> tuple[Standing, list[tupl
 
 
 def acknowledged(owner: Owner | None, term: int, token: int) -> set[Record]:
-    """The owner's records that were."""
+    """Return the owner's acknowledged records."""
     return set() if owner is None else {(term, number, token) for number in range(owner.acked)}
 
 
 def broken(state: State, bounds: Bounds) -> str:
-    """Which property does not hold; empty when all do."""
+    """Return the violated invariant, or '' if all hold."""
     for high, owner in enumerate(state.owners):
         if owner is None:
             continue
@@ -201,7 +209,7 @@ def broken(state: State, bounds: Bounds) -> str:
 
 
 def steps(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, State]]:
-    """Everything that can happen next."""
+    """Yield every possible next step."""
     if state.term < max(bounds.terms):
         yield f"the coordinator writes term {state.term + 1}", state._replace(term=state.term + 1)
     for claim in state.flying:
@@ -226,7 +234,7 @@ def _send(state: State, claim: Claim) -> State:
 
 
 def _become(state: State, place: int, owner: Owner) -> State:
-    if not owner.serving:  # what it knew of the topic is of no use any more
+    if not owner.serving:  # its view of the topic no longer matters
         owner = owner._replace(sent=owner.acked, last=0, standing=WHOLE, counted=frozenset())
     return state._replace(owners=(*state.owners[:place], owner, *state.owners[place + 1 :]))
 
@@ -249,7 +257,7 @@ def _open(state: State, place: int, term: int, rules: Rules) -> Iterator[tuple[s
             continue
         if state.first and (not found or found[0][1][:2] > state.replay_from):
             yield (
-                f"owner {token} takes the log for damaged",
+                f"owner {token} reports the log as damaged",
                 state._replace(broken=f"calm: term {term} misses records below {state.replay_from}"),
             )
             continue
@@ -265,7 +273,7 @@ def _open(state: State, place: int, term: int, rules: Rules) -> Iterator[tuple[s
 
 
 def _copies(state: State, claim: Claim) -> list[int]:
-    """Where a message stands: its answer may name any of them."""
+    """Return the offsets of a message's copies; the acknowledgement may name any of them."""
     return [place for place, one in enumerate(state.log) if one == claim and place >= state.first]
 
 
@@ -288,7 +296,7 @@ def _serve(state: State, place: int, term: int, rules: Rules, bounds: Bounds) ->
 
 
 def _judge(state: State, place: int, term: int, told: int, rules: Rules) -> Iterator[tuple[str, State]]:
-    """The broker has said where the owner's next message stands."""
+    """Handle the broker's acknowledgement of the owner's next message at offset `told`."""
     owner, token = state.owners[place], place + 1
     assert owner is not None
     number, standing, counted = owner.acked, owner.standing, set(owner.counted)
@@ -306,7 +314,7 @@ def _judge(state: State, place: int, term: int, told: int, rules: Rules) -> Iter
             if claim.kind == Kind.DATA and claim.term == term:
                 counted.add(claim.number)
     read = owner._replace(last=max(owner.last, told), standing=standing, counted=frozenset(counted - {number}))
-    name = f"{term}/{number}, told to stand at {told}"
+    name = f"{term}/{number}, reported at offset {told}"
     if number in counted or not rules.read_gap:
         yield f"owner {token} acknowledges {name}", _become(state, place, read._replace(acked=number + 1))
         return
@@ -315,11 +323,11 @@ def _judge(state: State, place: int, term: int, told: int, rules: Rules) -> Iter
         denied = ended._replace(denied=state.denied | {(term, number, token)})
         yield f"owner {token} says that {name}, is certainly not written", denied
     else:
-        yield f"owner {token} does not know about {name}, and ends", ended
+        yield f"owner {token} has an unknown outcome for {name}, and stops", ended
 
 
 def _truncate(state: State, rules: Rules) -> Iterator[tuple[str, State]]:
-    """At the last record below `replay_from`, which names the last one that is not needed."""
+    """Truncate at the last record below `replay_from`, which is the last record that is no longer needed."""
     found = count(rules, state, len(state.log) - 1)[1]
     if rules.keep_one:
         places = [place for place, record in found if record[:2] < state.replay_from]
@@ -336,7 +344,7 @@ def _follow(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, S
             for place, (owner, term) in enumerate(zip(state.owners, bounds.terms, strict=True))
         ]
         came = state._replace(wanted=frozenset().union(*wanted))
-        yield "a Strong read comes", _send(came, MARK)
+        yield "a Strong read arrives", _send(came, MARK)
         return
     for through in _copies(state, MARK) if rules.own_mark else range(state.first, len(state.log)):
         known = state.flushed | {record for _, record in count(rules, state, through)[1]}
@@ -346,24 +354,24 @@ def _follow(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, S
 
 
 def explore(rules: Rules, bounds: Bounds, states_max: int = 3_000_000) -> Found:
-    """What the rules allow within the bounds."""
+    """Explore all states that the rules allow within the bounds."""
     return search(
         initial(bounds), lambda state: steps(state, rules, bounds), lambda state: broken(state, bounds), states_max
     )
 
 
 def without(rule: str) -> Rules:
-    """All rules but one."""
+    """Return all rules except one."""
     return replace(Rules(), **{rule: False})
 
 
 def breaks(rule: str) -> Found:
-    """A counter-example for a rule left out, within the smallest bounds that show one."""
+    """Return a counterexample for an omitted rule, within the smallest bounds that have one."""
     return first_broken(lambda bounds: explore(without(rule), bounds), SMALLEST)
 
 
 def main() -> None:
-    """Print a counter-example for each rule, then what the rules together allow."""
+    """Print a counterexample for each omitted rule, then check all rules together."""
     report(Rules, breaks, lambda bounds: explore(Rules(), bounds), (*CHECKED, *WIDE))
 
 

@@ -1,4 +1,4 @@
-"""What the models share: the search for the shortest history that breaks a property, and its report."""
+"""Shared by the models: breadth-first search for the shortest history that violates an invariant, and its report."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 State = TypeVar("State", bound=Hashable)
 Bounds = TypeVar("Bounds")
 Found = tuple[int, str, list[str]]
-"""(states visited, what broke or 'limit' or '', the steps that led there)"""
+"""(states visited, the violation or 'limit' or '', the steps that led there)"""
 
 
 def search(
@@ -22,8 +22,10 @@ def search(
     broken: Callable[[State], str],
     states_max: float = math.inf,
 ) -> Found:
-    """Visit every state that steps lead to, the nearest first, until one is broken. What is made stays until the end:
-    no garbage is looked for meanwhile."""
+    """Visit reachable states breadth first until one violates an invariant.
+
+    The garbage collector is off meanwhile, because all states live until the end.
+    """
     collects = gc.isenabled()
     gc.disable()
     try:
@@ -51,7 +53,7 @@ def _search(
             return visited, "limit", []
         for label, following in steps(state):
             step = (label, state)
-            if came.setdefault(following, step) is step:  # One look, as a state's hash is not kept.
+            if came.setdefault(following, step) is step:  # One lookup: hashes of states are not cached.
                 queue.append(following)
     return visited, "", []
 
@@ -65,7 +67,7 @@ def _path(came: dict[State, tuple[str, State] | None], state: State) -> list[str
 
 
 def first_broken(explore: Callable[[Bounds], Found], smallest: Iterable[Bounds]) -> Found:
-    """What is found within the first bounds that show something broken, or within the last."""
+    """Return the result for the first bounds that show a violation, or for the last bounds."""
     for bounds in smallest:
         found = explore(bounds)
         if found[1]:
@@ -76,7 +78,7 @@ def first_broken(explore: Callable[[Bounds], Found], smallest: Iterable[Bounds])
 def report(
     rules: Any, breaks: Callable[[str], Found], holds: Callable[[Bounds], Found], wide: Iterable[Bounds]
 ) -> None:
-    """Print a counter-example for each rule, then what the rules together allow."""
+    """Print a counterexample for each omitted rule, then check all rules together."""
     for rule in fields(rules):
         visited, wrong, labels = breaks(rule.name)
         print(f"\n== without {rule.name}: {wrong or 'nothing breaks'} ({visited} states)")

@@ -1,25 +1,25 @@
-"""Every behaviour of the file log within small bounds: processes die, power fails, syncs lie, bytes rot.
+"""Bounded model check of the file WAL under process kills, power failures, failed syncs and bit rot.
 
-The model holds one pchannel. A file is its header, the frames copied into it, and the frames of its own term; a frame
-is one record. What a reader sees is kept apart from what would survive a power cut. Breadth-first search visits every
-reachable state, so the counter-example printed for a rule that is switched off is a shortest one.
+The model has one pchannel. A file consists of its header, the frames copied into it, and the frames of its own term; a
+frame is one record. What a reader sees is tracked separately from what would survive a power cut. Breadth-first search
+visits every reachable state, so each counterexample is a shortest one.
 
-What must hold
-  kept      a record that was acknowledged, or replayed by an opener that came to serve, is replayed by every later one
-  no alarm  while no byte has rotted, no opener refuses
-  no blink  once a byte that was known to be synced has rotted, no opener serves without the records that it held
+Invariants
+  kept      a record that was acknowledged, or replayed by an opener that then served, is replayed by every later one
+  no alarm  without bit rot, no opener reports corruption
+  no blink  after a byte known to be synced has rotted, no opener serves without the records that it held
 
-Rules (each a switch)
-  copy_tail        frames that nothing proves synced are copied into the opener's own file, not trusted where they stand
+Rules (each can be switched off)
+  copy_tail        frames not proven synced are copied into the opener's own file instead of being trusted in place
   sync_file        the opener syncs its file before it serves
-  sync_name        ... and the folder that holds the name
-  sync_ack         a record is acknowledged after a sync of the file
-  end_on_error     a failed sync ends the writer; it is not tried again
-  whole_copy       a file with fewer good copied frames than its header says is no head
+  sync_name        the opener also syncs the file's directory
+  sync_ack         a record is acknowledged only after its file is synced
+  end_on_error     a failed sync stops the writer and is not retried
+  whole_copy       a file with fewer valid copied frames than its header says cannot be the head
   past_unmarked    an opener never links to a file that no mark proves synced, but to that file's predecessor
-  marks            a bad frame below a later mark refuses to open
-  served_evidence  a newest file with a bad head but with frames of its own term refuses to open
-  link_evidence    the header of a file that is passed over still proves what it links to synced
+  marks            a bad frame below a later mark makes the open fail
+  served_evidence  a newest file with a bad head but with frames of its own term makes the open fail
+  link_evidence    the header of a skipped file still proves that the frames it links to were synced
 
 Run it: python models/file_log.py
 """
@@ -72,7 +72,7 @@ class File(NamedTuple):
     link: tuple[int, int] | None
     """Predecessor's term, and how many of its frames belong to the chain."""
     copies: int
-    """As the header says."""
+    """The number of copied frames, according to the header."""
     frames: tuple[Frame, ...]
     synced: int = 0
     """How many frames survive a power cut."""
@@ -80,13 +80,13 @@ class File(NamedTuple):
     header_good: bool = True
     name_synced: bool = False
     poisoned: bool = False
-    """A sync failed: what was not synced then never will be, whatever later syncs say."""
+    """A sync failed: data that was unsynced then never becomes durable, even if later syncs succeed."""
 
 
 class Process(NamedTuple):
     term: int
     stage: str
-    """write, sync, name, serve: what it does next; then serving."""
+    """The next step (write, sync, name or serve), and finally `serving`."""
     replayed: frozenset[Record]
     believed: int = 0
     """How many frames of its file it believes synced."""
@@ -118,12 +118,12 @@ class Recovery(NamedTuple):
 
 
 def sound(file: File) -> int:
-    """Frames before the first bad one."""
+    """Return the number of frames before the first bad one."""
     return next((number for number, frame in enumerate(file.frames) if not frame.good), len(file.frames))
 
 
 def head_of(files: tuple[File | None, ...], rules: Rules) -> int | None:
-    """Term of the newest file that is whole."""
+    """Return the term of the newest complete file."""
     for term in range(len(files) - 1, 0, -1):
         file = files[term]
         if file is None:
@@ -136,13 +136,13 @@ def head_of(files: tuple[File | None, ...], rules: Rules) -> int | None:
 
 
 def proven_by_links(files: tuple[File | None, ...], term: int) -> int:
-    """How many frames of a term's file the good headers of newer files prove synced."""
+    """Return how many frames of a term's file the valid headers of newer files prove synced."""
     links = [file.link for file in files[term + 1 :] if file and file.header_good and file.link]
     return max((kept for linked, kept in links if linked == term), default=0)
 
 
 def recover(files: tuple[File | None, ...], rules: Rules) -> Recovery:
-    """What an opener learns from the files as they are seen."""
+    """Return what an opener recovers from the visible files."""
     term = head_of(files, rules)
     if term is None:
         return Recovery(None, (), frozenset())
@@ -168,7 +168,7 @@ def recover(files: tuple[File | None, ...], rules: Rules) -> Recovery:
 
 
 def chain(files: tuple[File | None, ...], link: tuple[int, int] | None, rules: Rules) -> frozenset[Record]:
-    """Records of the kept parts behind a link; refuses what is missing or bad there."""
+    """Return the records that a link chain retains. Raises Refused if any are missing or bad."""
     found: set[Record] = set()
     while link is not None:
         term, kept = link
@@ -187,7 +187,7 @@ def with_file(state: State, term: int, file: File | None) -> tuple[File | None, 
 
 
 def opener_begins(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, State]]:
-    """A new process opens the next term: it reads what is seen and writes its file."""
+    """Start a process that opens the next term: it reads the visible files and writes its own."""
     if state.process is None and state.term < bounds.terms:
         term = state.term + 1
         try:
@@ -204,7 +204,7 @@ def opener_begins(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[
 
 
 def opener_goes_on(state: State, rules: Rules) -> Iterator[tuple[str, State]]:
-    """It syncs its file, syncs the folder, serves."""
+    """Advance the opener: sync its file, sync the directory, serve."""
     process = state.process
     if process is None or process.stage == "serving":
         return
@@ -221,7 +221,7 @@ def opener_goes_on(state: State, rules: Rules) -> Iterator[tuple[str, State]]:
     elif process.stage == "name":
         named = with_file(state, process.term, file._replace(name_synced=True))
         yield (
-            f"opener {process.term} syncs the folder",
+            f"opener {process.term} syncs the directory",
             state._replace(files=named, process=process._replace(stage="serve")),
         )
     else:
@@ -233,12 +233,12 @@ def opener_goes_on(state: State, rules: Rules) -> Iterator[tuple[str, State]]:
 
 
 def synced(file: File) -> File:
-    """After a sync that said it succeeded."""
+    """Return the file after a sync that reported success."""
     return file if file.poisoned else file._replace(synced=len(file.frames), header_synced=True)
 
 
 def writer_steps(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, State]]:
-    """The serving process appends, syncs and acknowledges; a sync may fail."""
+    """Yield the serving process's appends, syncs (which may fail) and acknowledgements."""
     process = state.process
     if process is None or process.stage != "serving":
         return
@@ -269,7 +269,7 @@ def writer_steps(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[s
 
 
 def disaster_steps(state: State, bounds: Bounds) -> Iterator[tuple[str, State]]:
-    """Kills, power cuts, rot."""
+    """Yield kills, power cuts and bit rot."""
     if state.process is not None and state.kills < bounds.kills:
         yield "the process is killed", state._replace(process=None, kills=state.kills + 1)
     if state.cuts < bounds.cuts:
@@ -297,7 +297,9 @@ def describe(file: File | None) -> str:
 
 
 def after_cut(file: File) -> Iterator[File | None]:
-    """What a power cut may leave of a file: the synced frames, and any prefix of the rest, its last one torn or not."""
+    """Yield what a power cut may leave of a file: the synced frames plus any prefix of the rest, whose last frame may
+    be torn.
+    """
     if not file.name_synced:
         yield None
     if not file.header_synced:
@@ -314,7 +316,7 @@ def after_cut(file: File) -> Iterator[File | None]:
 
 
 def rottable(state: State) -> Iterator[tuple[int, int]]:
-    """Good frames that something durable on the disk proves to have been synced."""
+    """Yield the valid frames that durable data proves to have been synced."""
     for term, file in enumerate(state.files):
         if file is None:
             continue
@@ -331,7 +333,7 @@ def is_durable(file: File) -> bool:
 
 
 def steps(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, State]]:
-    """Whatever may happen next."""
+    """Yield every possible next step."""
     yield from opener_begins(state, rules, bounds)
     yield from opener_goes_on(state, rules)
     yield from writer_steps(state, rules, bounds)
@@ -339,13 +341,13 @@ def steps(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, Sta
 
 
 def explore(rules: Rules, bounds: Bounds, states_max: int = 3_000_000) -> Found:
-    """What the rules allow within the bounds."""
+    """Explore all states that the rules allow within the bounds."""
     first = State((None,) * (bounds.terms + 1), None, 0, frozenset(), 0, 0, 0, 0)
     return search(first, lambda state: steps(state, rules, bounds), lambda state: state.broken, states_max)
 
 
 def without(rule: str) -> Rules:
-    """All rules but one."""
+    """Return all rules except one."""
     return replace(Rules(), **{rule: False})
 
 
@@ -354,11 +356,11 @@ CHECKED = (
     Bounds(cuts=1, kills=2),
     Bounds(terms=4, records=1, kills=2, rots=0),
 )
-"""Bounds within which all rules together are checked to the end."""
+"""Bounds within which all rules together are checked exhaustively."""
 
 
 def main() -> None:
-    """Print a counter-example for each rule, then what the rules together allow."""
+    """Print a counterexample for each omitted rule, then check all rules together."""
     report(
         Rules,
         lambda rule: explore(without(rule), Bounds()),

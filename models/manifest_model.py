@@ -1,31 +1,31 @@
-"""Every behaviour of a shard's manifest, as built, within small bounds: flushes, compactions, a partition's drop,
-take-overs, lost answers and the start of replay, in every order.
+"""Bounded model check of a shard's manifest.
 
-The model holds one shard with two partitions and one primary key, the worst case. Position and timestamp of a record
-are its number in the log. A record is 'p' or 'q' (an insert of the key into that partition), 'D' (a delete of the key
-in both), 'd' (a delete in p only) or 'X' (p is dropped). A manifest is a value; a segment holds rows of one partition,
-each with the mark of the delete that hides it (0: none). A flush seals everything up to one position. Tasks of earlier
-owners and coordinators run on after a take-over. Breadth-first search visits every reachable state, so the
-counter-example printed for a rule that is switched off is a shortest one.
+The model interleaves flushes, compactions, a partition drop, failovers, lost replies and WAL truncation. It has one
+shard with two partitions and one primary key, which is the worst case. A record's position and timestamp are its number
+in the log. A record is 'p' or 'q' (an insert of the key into that partition), 'D' (a delete of the key in both), 'd' (a
+delete in p only) or 'X' (p is dropped). A manifest is a value. A segment holds rows of one partition, each marked with
+the delete that hides it (0: none). A flush seals everything up to one position. Tasks of former owners and coordinators
+keep running after a failover. Breadth-first search visits every reachable state, so each counterexample is a shortest
+one.
 
-What must hold in every state, for the committed manifest and for the one before it
-  a fresh owner that starts from it and from what is left of the log sees, at every timestamp that the manifest calls
-  readable, each row that the whole log says is alive exactly once, and no other. While the drop of p is between its
-  record and its commit, rows of p may be there or not.
+Invariant, in every state, for the committed manifest and the previous one
+  A new owner that starts from the manifest and the remaining log sees, at every timestamp that the manifest declares
+  readable, exactly the rows that the full log says are live, each once. Between the record and the commit of the
+  drop of p, rows of p may or may not be visible.
 
-Rules (each a switch)
+Rules (each can be switched off)
   whole_shard       a flush seals the rows of all partitions up to the position it commits
-  flush_from        a flush commits only if flushed_through is still where it began
-  skip_flushed      replay skips what the manifest has flushed
-  deletes_in_file   a flush commits the deletes it passes, for the segments that are there already
-  deletes_in_marks  ... and marks the rows that they hide among those it seals
-  inputs_present    a compaction commits only if all its inputs are still there
-  folded_as_read    its output has folded in what the manifest held that it read, not the one it commits to
-  leave_when_all    a delete file leaves when every segment has folded it in, not just the new one
-  drop_removes      the commit of a drop takes the partition's segments out
-  drop_stays        ... and leaves its name, by which later flushes and replays leave out its rows
-  previous          the start of replay follows the manifest before the committed one
-  readable_from     what purged rows tells from which timestamp on it may be read
+  flush_from        a flush commits only if flushed_through has not changed since it began
+  skip_flushed      replay skips the records that the manifest covers
+  deletes_in_file   a flush commits the deletes in its range for the existing segments
+  deletes_in_marks  a flush also marks the rows that those deletes hide among the rows it seals
+  inputs_present    a compaction commits only if all its inputs still exist
+  folded_as_read    its output reflects the deletes of the manifest that it read, not of the one it commits to
+  leave_when_all    a delete file is removed when every segment has applied it, not just the new one
+  drop_removes      committing a drop removes the partition's segments
+  drop_stays        the drop stays recorded, so that later flushes and replays skip the partition's rows
+  previous          the replay start follows the previous manifest, not the committed one
+  readable_from     a manifest that purged rows declares the oldest timestamp at which it may be read
 
 Run it: python models/manifest_model.py
 """
@@ -63,7 +63,7 @@ class Bounds:
     records: int = 4
     terms: int = 2
     segments: int = 3
-    """Made in all."""
+    """The total number of segments created."""
     compactions: int = 2
     drops: bool = True
 
@@ -125,7 +125,7 @@ def covers(delete: str, partition: str) -> bool:
 
 
 def first_delete(log: str, position: int, partition: str, deletes: tuple[int, ...]) -> int:
-    """The first of these deletes that hides the row; 0 for none."""
+    """Return the first of these deletes that hides the row, or 0."""
     return next((at for at in deletes if at > position and covers(log[at - 1], partition)), 0)
 
 
@@ -133,7 +133,7 @@ def records_of(log: str, kinds: str, after: int, through: int) -> tuple[int, ...
     return tuple(at for at in range(after + 1, through + 1) if log[at - 1] in kinds)
 
 
-# --- what must hold -------------------------------------------------------------------------------------------------
+# --- invariants ---
 @cache
 def truth(log: str, at: int) -> Counter[tuple[int, str]]:
     deletes = records_of(log, "Dd", 0, at)
@@ -143,7 +143,7 @@ def truth(log: str, at: int) -> Counter[tuple[int, str]]:
 
 
 def answer(rules: Rules, log: str, replay_from: int, manifest: Manifest, at: int) -> Counter[tuple[int, str]]:
-    """What a fresh owner sees from this manifest and the log above replay_from."""
+    """Return the rows that a new owner sees from this manifest and the log above `replay_from`."""
     start = max(replay_from, manifest.flushed) if rules.skip_flushed else replay_from
     late = records_of(log, "Dd", max(replay_from, manifest.flushed), at)
     found: Counter[tuple[int, str]] = Counter()
@@ -163,7 +163,7 @@ def answer(rules: Rules, log: str, replay_from: int, manifest: Manifest, at: int
 
 
 def fault(rules: Rules, log: str, replay_from: int, manifest: Manifest) -> str:
-    """What this manifest shows wrongly; empty when nothing."""
+    """Describe how this manifest's rows are wrong, or return ''."""
     dropping = "X" in log
     for at in range(manifest.readable, len(log) + 1):
         seen, alive = answer(rules, log, replay_from, manifest, at), truth(log, at)
@@ -179,14 +179,14 @@ def fault(rules: Rules, log: str, replay_from: int, manifest: Manifest) -> str:
 
 
 def broken(fault_of: Callable[[str, int, Manifest], str], state: State) -> str:
-    """What does not hold; empty when all does."""
+    """Return the violated invariant, or '' if all hold."""
     for name, manifest in (("committed", state.manifest), ("previous", state.before)):
         if wrong := fault_of(state.log, state.replay_from, manifest):
             return f"log {state.log}: the {name} manifest {wrong}"
     return ""
 
 
-# --- what may happen ------------------------------------------------------------------------------------------------
+# --- steps ---
 def commit(state: State, manifest: Manifest) -> State:
     return state._replace(manifest=manifest, before=state.manifest)
 
@@ -234,7 +234,7 @@ def commit_flush(rules: Rules, bounds: Bounds, state: State, flush: Flush) -> It
     )
     done = commit(state, new)._replace(made=state.made + len(flush.parts))
     yield f"flush of owner {flush.term} commits through {flush.through}", done._replace(flushes=rest.flushes)
-    yield f"flush of owner {flush.term} commits through {flush.through}, the answer is lost, it tries again", done
+    yield f"flush of owner {flush.term} commits through {flush.through}, the reply is lost, it retries", done
 
 
 def begin_compaction(state: State) -> Iterator[tuple[str, State]]:
@@ -321,31 +321,31 @@ def successors(rules: Rules, bounds: Bounds, state: State) -> Iterator[tuple[str
 
 
 def explore(rules: Rules, bounds: Bounds) -> Found:
-    """What the rules allow within the bounds."""
-    fault_of = cache(partial(fault, rules))  # Most states differ in what is under way, not in what can be seen.
+    """Explore all states that the rules allow within the bounds."""
+    fault_of = cache(partial(fault, rules))  # Most states differ only in their running tasks.
     return search(State(), lambda state: successors(rules, bounds, state), lambda state: broken(fault_of, state))
 
 
 def without(rule: str) -> Rules:
-    """All rules but one."""
+    """Return all rules except one."""
     return replace(Rules(), **{rule: False})
 
 
 TIGHT = Bounds(records=3, terms=1, compactions=1)
-"""Bounds within which each rule that is left out is seen to break something."""
+"""Bounds within which omitting any rule causes a violation."""
 
 CHECKED = (
     Bounds(records=3, segments=3, compactions=1),
     Bounds(records=3, terms=1, segments=4, compactions=2, drops=False),
 )
-"""Bounds within which all rules together are checked to the end by the tests."""
+"""Bounds within which the tests check all rules together exhaustively."""
 
 WIDER = (Bounds(records=4, segments=4, compactions=1), Bounds(records=4, terms=1, segments=5, drops=False))
 """Minutes each; run by hand."""
 
 
 def main() -> None:
-    """Print a counter-example for each rule, then what the rules together allow."""
+    """Print a counterexample for each omitted rule, then check all rules together."""
     report(
         Rules, lambda rule: explore(without(rule), TIGHT), lambda bounds: explore(Rules(), bounds), (*CHECKED, *WIDER)
     )

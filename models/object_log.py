@@ -1,26 +1,25 @@
-"""Every behaviour of the log on objects within small bounds: puts late or twice, owners that overlap, truncation,
-a follower that answers Strong reads.
+"""Bounded model check of the WAL on an object store.
 
-An opener that meets the fence of a newer term gives up; that is no switch, as `confirm` alone would stop it later.
+The model covers delayed and repeated puts, overlapping owners, truncation, and a follower that serves Strong reads. It
+has one pchannel. A slot holds one record or a fence. A sent put may execute at any later time, up to
+`Bounds.executions` times, and its reply may be lost. The coordinator may raise the term at any time. An opener that
+meets the fence of a newer term gives up; this is not a switch, because `confirm` would stop it later anyway.
+Breadth-first search visits every reachable state, so each counterexample is a shortest one.
 
-The model holds one pchannel. A slot holds one record or a fence; a put that was sent may be executed at any later time,
-as often as `Bounds.executions` says, and its reply may be lost. The coordinator raises the term whenever it likes.
-Breadth-first search visits every reachable state, so the counter-example of a rule left out is a shortest one.
+Invariants
+  kept      the opener of term t has found every record of a lower term that is ever acknowledged
+  strong    a follower that serves a read has every record acknowledged before the read arrived
 
-What must hold
-  kept      whoever opened term t has found every record of a lower term that is ever acknowledged
-  strong    a follower that answers a read knows every record that was acknowledged before the read came
-
-Rules (each a switch)
-  take_once      a slot's name is taken once
+Rules (each can be switched off)
+  take_once      a slot is written at most once (conditional put)
   in_order       an owner acknowledges its slots strictly in order
-  follow_links   an opener walks from replay_from and follows fences to the terms they name, instead of looking at the
-                 term below its own
+  follow_links   an opener reads from replay_from and follows fences to the terms they name, instead of reading
+                 only the term below its own
   read_late      replay_from is read after the opener's term is in the meta store
   compare_term   replay_from moves only while the owner's term is the current one
-  confirm        the opener asks the meta store for its term once more, after its fence and before its first append
+  confirm        the opener checks its term in the meta store again, after its fence and before its first append
   keep_fences    truncation deletes no fence
-  look_at_mark   who finds a slot absent and takes it for the end looks at the mark of truncation afterwards
+  look_at_mark   a reader that takes a missing slot for the end then checks the truncation mark
   mark_first     truncation stores its mark before it deletes
 
 Run it: python models/object_log.py
@@ -38,7 +37,7 @@ from exploring import Found, first_broken, report, search
 Key = tuple[int, int]
 """(term, sequence)"""
 Record = Key
-"""A record is named by the slot it was put into."""
+"""A record is identified by its slot."""
 Value = tuple[str, int]
 """('data', term) or ('fence', term it names)"""
 
@@ -63,7 +62,7 @@ class Bounds:
     """Per term."""
     flying: int = 2
     executions: int = 1
-    """Of one put."""
+    """How often one put may be executed."""
     follower: bool = True
 
 
@@ -87,7 +86,10 @@ WIDE = (
 
 
 class Owner(NamedTuple):
-    """Of a term, once opened. `stored`: slots that its own puts were told of. `found`: what it recovered."""
+    """The owner of an opened term.
+
+    `stored` are the slots whose puts succeeded, and `found` the records it recovered.
+    """
 
     serving: bool
     next: int
@@ -97,7 +99,7 @@ class Owner(NamedTuple):
 
 
 class Opener(NamedTuple):
-    """A take-over under way."""
+    """A takeover in progress."""
 
     state: str
     """'walking', 'fenced' or 'gone'"""
@@ -106,14 +108,18 @@ class Opener(NamedTuple):
 
 
 class Put(NamedTuple):
-    """A data put on its way."""
+    """A data put in flight."""
 
     key: Key
     left: int
 
 
 class Follower(NamedTuple):
-    """`wanted`: what was acknowledged when the pending read came; None: no read. `absent`: the next slot was."""
+    """A follower.
+
+    `wanted` are the records acknowledged when the pending read arrived, or None without a read. `absent` means that the
+    next slot was found missing.
+    """
 
     at: Key
     known: frozenset[Record]
@@ -123,7 +129,7 @@ class Follower(NamedTuple):
 
 
 class State(NamedTuple):
-    """Everything."""
+    """The whole model state."""
 
     slots: tuple[tuple[Key, Value], ...]
     term: int
@@ -137,7 +143,7 @@ class State(NamedTuple):
 
 
 def initial(bounds: Bounds) -> State:
-    """Term 1 serves an empty log."""
+    """Return the state in which term 1 serves an empty log."""
     first = Owner(True, 0, frozenset(), frozenset(), frozenset())
     owners = (None, first, *[None] * (bounds.terms - 1))
     follower = Follower((1, 0), frozenset(), None, False, False)
@@ -145,7 +151,7 @@ def initial(bounds: Bounds) -> State:
 
 
 def broken(state: State) -> str:
-    """Which property does not hold; empty when both do."""
+    """Return the violated invariant, or '' if both hold."""
     for low, high in itertools.combinations(range(1, len(state.owners)), 2):
         old, new = state.owners[low], state.owners[high]
         if old is not None and new is not None:
@@ -156,7 +162,7 @@ def broken(state: State) -> str:
 
 
 def steps(state: State, rules: Rules, bounds: Bounds) -> Iterator[tuple[str, State]]:
-    """Everything that can happen next."""
+    """Yield every possible next step."""
     if state.term < bounds.terms:
         yield f"the coordinator writes term {state.term + 1}", state._replace(term=state.term + 1)
     for term in range(1, bounds.terms + 1):
@@ -258,7 +264,7 @@ def _follower_steps(state: State, rules: Rules) -> Iterator[tuple[str, State]]:
     if follower.stale:
         return
     if follower.wanted is None:
-        yield "a Strong read comes", state._replace(follower=follower._replace(wanted=acked, absent=False))
+        yield "a Strong read arrives", state._replace(follower=follower._replace(wanted=acked, absent=False))
         return
     if follower.absent and rules.look_at_mark and state.mark > follower.at:
         anew = follower._replace(at=state.replay_from, known=follower.known | state.flushed, absent=False)
@@ -286,22 +292,22 @@ def _without(slots: tuple[tuple[Key, Value], ...], key: Key) -> tuple[tuple[Key,
 
 
 def explore(rules: Rules, bounds: Bounds, states_max: int = 3_000_000) -> Found:
-    """What the rules allow within the bounds."""
+    """Explore all states that the rules allow within the bounds."""
     return search(initial(bounds), lambda state: steps(state, rules, bounds), broken, states_max)
 
 
 def without(rule: str) -> Rules:
-    """All rules but one."""
+    """Return all rules except one."""
     return replace(Rules(), **{rule: False})
 
 
 def breaks(rule: str) -> Found:
-    """A counter-example for a rule left out, within the smallest bounds that show one."""
+    """Return a counterexample for an omitted rule, within the smallest bounds that have one."""
     return first_broken(lambda bounds: explore(without(rule), bounds), SMALLEST)
 
 
 def main() -> None:
-    """Print a counter-example for each rule, then what the rules together allow."""
+    """Print a counterexample for each omitted rule, then check all rules together."""
     report(Rules, breaks, lambda bounds: explore(Rules(), bounds), (*CHECKED, *WIDE))
 
 

@@ -20,18 +20,18 @@ VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 COMPILED = "from elanus.base.jit import is_compiled; print(is_compiled())"
 EMBEDDED = "import elanus; client = elanus.connect('store'); print(client.list_collections()); client.close()"
 PYMILVUS = ("pymilvus==2.6.6", "pymilvus>=3")
-"""The oldest that Elanus takes, and what brings the newest."""
+"""Requirements for the oldest supported pymilvus and the newest."""
 
 
 def run(*command: str | Path, cwd: str) -> str:
-    """Standard output of a command that must succeed."""
+    """Run a command that must succeed and return its standard output."""
     return subprocess.run(
         [str(word) for word in command], cwd=cwd, check=True, text=True, stdout=subprocess.PIPE
     ).stdout
 
 
 def interpreters() -> Iterator[tuple[str, str]]:
-    """(version, path) of each supported Python that can make environments; this one counts for its own version."""
+    """Yield (version, path) of each supported Python that has venv, using this interpreter for its own version."""
     own = f"{sys.version_info.major}.{sys.version_info.minor}"
     for version in VERSIONS:
         pyenv = sorted(Path.home().glob(f".pyenv/versions/{version}.*/bin/python"))
@@ -46,7 +46,7 @@ def interpreters() -> Iterator[tuple[str, str]]:
 
 
 def build(folder: str) -> Path:
-    """The wheel, looked at."""
+    """Build the wheel and check its contents."""
     run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "-w", folder, ROOT, cwd=folder)
     (wheel,) = Path(folder).glob("*.whl")
     names = zipfile.ZipFile(wheel).namelist()
@@ -63,7 +63,7 @@ def build(folder: str) -> Path:
 
 
 def use(wheel: Path, interpreter: str) -> Iterator[str]:
-    """Install into a fresh environment and run the demo with each client; what ran."""
+    """Install into a fresh environment and run the demo with each client, yielding a line per run."""
     with tempfile.TemporaryDirectory() as folder:
         run(interpreter, "-m", "venv", "env", cwd=folder)
         scripts = Path(folder) / "env" / "bin"
@@ -80,7 +80,7 @@ def use(wheel: Path, interpreter: str) -> Iterator[str]:
 
 
 def main() -> None:
-    """Raise if the wheel is not what a user needs."""
+    """Check the wheel, exiting with a message on failure."""
     with tempfile.TemporaryDirectory() as folder:
         wheel = build(folder)
         sys.stdout.write(f"{wheel.name}: {wheel.stat().st_size} bytes\n")

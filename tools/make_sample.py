@@ -1,7 +1,7 @@
-"""Make the bundled sample of the demo from the full Debian data: `python tools/make_sample.py DATA_DIR`.
+"""Build the demo's bundled sample from the full Debian data: `python tools/make_sample.py DATA_DIR`.
 
-Writes src/elanus/app/sample/{packages,queries}.parquet. The sample holds the packages nearest to each of the bundled
-text queries, so that the answers are the ones the whole archive would give, and fills up with packages drawn evenly.
+Writes src/elanus/app/sample/{packages,queries}.parquet. The sample holds the nearest packages of each bundled query, so
+results match those of the full archive, plus uniformly drawn packages.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ TARGET = Path(__file__).resolve().parents[1] / "src" / "elanus" / "app" / "sampl
 
 
 def vectors(table: pa.Table) -> np.ndarray:
-    """The embedding column as float32, shape (rows, dimension)."""
+    """Return the embedding column as float32 of shape (rows, dimension)."""
     column = table["embedding"].combine_chunks()
     return column.flatten().to_numpy(zero_copy_only=False).reshape(len(table), -1).astype(np.float32)
 
 
 def choose(packages: pa.Table, queries: pa.Table) -> np.ndarray:
-    """Rows of the sample, in the order of the full data."""
+    """Return the sample's row numbers in ascending order."""
     data, asked = vectors(packages), vectors(queries)
     scores = asked @ data.T
     nearest = np.unique(np.argpartition(-scores, NEAREST_PER_QUERY, axis=1)[:, :NEAREST_PER_QUERY])
@@ -38,7 +38,7 @@ def choose(packages: pa.Table, queries: pa.Table) -> np.ndarray:
 
 
 def main(folder: str) -> None:
-    """Read the two full files in `folder`, write the two small ones."""
+    """Read the two full files in `folder` and write the two sample files."""
     packages = pq.read_table(f"{folder}/debian_packages.parquet", columns=COLUMNS)
     queries = pq.read_table(f"{folder}/debian_queries.parquet")
     sample = packages.take(pa.array(choose(packages, queries)))

@@ -1,6 +1,6 @@
-"""Make `.venv/newest`: this environment once more, but with the newest pymilvus: `python tools/newest_client.py`.
+"""Create `.venv/newest`, this environment with the newest pymilvus: `python tools/newest_client.py`.
 
-It holds that one package and what it needs besides; everything else is looked for in the environment that runs this.
+It holds only pymilvus and its dependencies; other packages are found in the environment that runs this script.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ FOLDER = Path(sys.prefix) / "newest"
 
 
 def main() -> None:
-    """Takes about ten seconds, most of them the download."""
+    """Create the environment, which takes about ten seconds."""
     venv.create(FOLDER, clear=True, symlinks=True)
     python = FOLDER / "bin" / "python"
     (packages,) = FOLDER.glob("lib/python*/site-packages")

@@ -1,4 +1,4 @@
-"""Documents in, answers out, by their words and by their meaning at once.
+"""Find the passages that answer a question, by hybrid full-text and dense search.
 
 pip install elanus sentence-transformers
 python answers.py "how do I reset the clock?" manual/*.txt
@@ -17,7 +17,7 @@ import elanus
 
 
 class Answers:
-    """Passages of documents, kept in a collection. `embed` makes of texts a matrix with a row for each."""
+    """A collection of document passages. `embed` maps texts to a matrix with one row per text."""
 
     def __init__(self, client: MilvusClient, embed: Callable[[Sequence[str]], Any]) -> None:
         self.client, self.embed = client, embed
@@ -35,13 +35,13 @@ class Answers:
         client.create_collection("passages", schema=schema, index_params=indexes, consistency_level="Strong")
 
     def add(self, documents: Iterable[str]) -> None:
-        """Keep the paragraphs of these documents."""
+        """Store the paragraphs of these documents."""
         texts = [part.strip() for document in documents for part in document.split("\n\n") if part.strip()]
         rows = [{"text": text, "meaning": vector} for text, vector in zip(texts, self.embed(texts), strict=True)]
         self.client.insert("passages", rows)
 
     def ask(self, question: str, limit: int = 3) -> list[str]:
-        """The passages that answer best."""
+        """Return the passages that best answer the question."""
         by_words = AnnSearchRequest([question], "words", {}, limit=10 * limit)
         by_meaning = AnnSearchRequest(list(self.embed([question])), "meaning", {}, limit=10 * limit)
         searches = [by_words, by_meaning]

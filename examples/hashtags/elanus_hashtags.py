@@ -17,11 +17,11 @@ HASHTAG = re.compile(r"#\w+")
 
 
 class Hashtags:
-    """The analyzer; see `elanus.text.extensions.AnalyzerExtension` for what each name means."""
+    """The analyzer, which implements `elanus.text.extensions.AnalyzerExtension`."""
 
     name = "hashtags"
     version = "1"
 
     def tokenize(self, texts: Sequence[str], parameters: Mapping[str, Any]) -> Iterable[list[tuple[str, int, int]]]:
-        """Text by text."""
+        """Return each text's hashtags as (term, start, end)."""
         return [[(one.group(), one.start(), one.end()) for one in HASHTAG.finditer(text)] for text in texts]

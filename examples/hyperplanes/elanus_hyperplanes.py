@@ -1,12 +1,11 @@
-"""HYPERPLANES: signs of random projections (Charikar 2002, "Similarity estimation techniques from rounding
-algorithms").
+"""HYPERPLANES: an index of random projection signs.
 
-Each of `bits` random hyperplanes says on which side of it a vector lies. Two vectors at an angle of t lie on different
-sides of a hyperplane with probability t / pi, so that the bits in which their signatures differ order rows by cosine,
-roughly. A search takes the `shortlist` times k rows whose signatures differ least; Elanus scores these by the vectors
-themselves and returns the best k.
+See Charikar 2002, "Similarity estimation techniques from rounding algorithms". A vector's signature records on which
+side of each of `bits` random hyperplanes it lies. Two vectors at an angle t lie on different sides with probability t /
+pi, so the Hamming distance of signatures approximates the cosine order. A search takes the `shortlist` times k rows
+with the closest signatures; Elanus rescores them exactly and returns the best k.
 
-Once this package is installed beside Elanus, any Milvus client can ask for the index by name:
+Once this package is installed alongside Elanus, any Milvus client can use the index by name:
 
     index_params.add_index("vector", index_type="HYPERPLANES", metric_type="COSINE", params={"bits": 512})
     client.search(..., search_params={"params": {"shortlist": 20}})
@@ -37,12 +36,12 @@ WORD_NS = 1.2
 
 
 def signatures(vectors: np.ndarray, planes: np.ndarray) -> np.ndarray:
-    """uint64 (n, bits / 64)."""
+    """Return the signatures as uint64 of shape (n, bits / 64)."""
     return np.packbits(vectors @ planes.T > 0, axis=1).view(np.uint64)
 
 
 class HyperplanesIndex:
-    """A mapped file; see `elanus.index.contract.VectorIndex` for what each name means."""
+    """A memory-mapped index file, which implements `elanus.index.contract.VectorIndex`."""
 
     scores_exactly = False
 
@@ -58,7 +57,7 @@ class HyperplanesIndex:
         self.size_bytes = len(data)
 
     def search(self, queries: np.ndarray, k: int, mask: RowMask | None, params: SearchParams) -> BestRows:
-        """The k kept rows whose signatures differ least; the score falls with the bits that differ."""
+        """Return the k unmasked rows with the closest signatures, scored by negative Hamming distance."""
         scores = np.full((len(queries), k), -np.inf, np.float32)
         rows = np.full((len(queries), k), -1, np.int64)
         kept = np.arange(self.row_count) if mask is None else mask.rows
@@ -70,23 +69,23 @@ class HyperplanesIndex:
         return BestRows(scores, rows)
 
     def candidates(self, k: int, params: SearchParams) -> int:
-        """What `params_for` found, or the shortlist."""
+        """Return the candidate count from `params_for`, or else from `shortlist`."""
         planned, factor = params.get(CANDIDATES), params.get("shortlist", SHORTLIST_DEFAULT)
         if isinstance(planned, int):
             return max(k, planned)
         return k * (factor if isinstance(factor, int) else SHORTLIST_DEFAULT)
 
     def params_for(self, k: int, rank: int, params: SearchParams) -> SearchParams:
-        """Candidates from the calibration in the file, with a margin."""
+        """Add a candidate count from the file's calibration, with a margin."""
         return {**params, CANDIDATES: math.ceil(1.5 * candidates_for(self._efforts, rank, self.row_count))}
 
     def cost_us(self, k: int, params: SearchParams) -> float:
-        """Every signature is compared; then the best are sorted out."""
+        """Estimate the cost of comparing every signature and selecting the best."""
         return 20 + self.row_count * self._signatures.shape[1] * WORD_NS / 1000 + k * 0.05
 
 
 class Hyperplanes(Declaration):
-    """The type; see `elanus.index.contract.FileIndexType`."""
+    """The index type, which implements `elanus.index.contract.FileIndexType`."""
 
     name = "HYPERPLANES"
     data_types = FLOAT_TYPES
@@ -95,18 +94,18 @@ class Hyperplanes(Declaration):
     search_parameters = (IntegerParameter("shortlist", 1, 1000, SHORTLIST_DEFAULT),)
 
     def check_field(self, params: Mapping[str, str], field: FieldSchema) -> None:
-        """Signatures are whole words."""
+        """Also require `bits` to fill whole 64-bit words."""
         super().check_field(params, field)
         bits = self.built(params)["bits"]
         if int(bits) % 64:
             raise IndexParameterError(f"bits ({bits}) should be a multiple of 64")
 
     def resolve(self, params: Mapping[str, str], field: FieldSchema) -> ResolvedIndex:
-        """As given, defaults filled in."""
+        """Return the given parameters with defaults filled in."""
         return ResolvedIndex(self.name, Metric(params["metric_type"]), self.built(params), needs_file=True)
 
     def build(self, resolved: ResolvedIndex, vectors: Any, threads: int) -> Sequence[memoryview]:
-        """Hyperplanes, the signature of every vector, and how long a shortlist must be on this data."""
+        """Serialize the hyperplanes, the signatures, and the calibrated shortlist length for this data."""
         values = normalised(vectors)
         bits, seed = int(resolved.params["bits"]), int(resolved.params["seed"])
         planes = np.random.default_rng(seed).normal(size=(bits, values.shape[1])).astype(np.float32)
@@ -124,5 +123,5 @@ class Hyperplanes(Declaration):
         return write_arrays({"planes": planes, "signatures": signed}, trailer)
 
     def load(self, data: memoryview) -> HyperplanesIndex:
-        """Maps the file."""
+        """Open the mapped file."""
         return HyperplanesIndex(data)

@@ -1,6 +1,6 @@
-"""MANHATTAN: the sum of the absolute differences of two vectors' numbers.
+"""MANHATTAN: the L1 distance, which sums the absolute differences of two vectors' components.
 
-Once this package is installed beside Elanus, any Milvus client can ask for the metric by name; the search is exact:
+Once this package is installed alongside Elanus, any Milvus client can use the metric by name. The search is exact:
 
     index_params.add_index("vector", index_type="FLAT", metric_type="MANHATTAN")
     client.search(..., search_params={"metric_type": "MANHATTAN"})
@@ -12,12 +12,12 @@ import numpy as np
 
 
 class Manhattan:
-    """The metric; see `elanus.model.metrics.MetricExtension` for what each name means."""
+    """The metric, which implements `elanus.model.metrics.MetricExtension`."""
 
     name = "MANHATTAN"
     larger_is_better = False
     float_ns = 0.6
 
     def scores(self, query: np.ndarray, vectors: np.ndarray) -> np.ndarray:
-        """One pass over the block."""
+        """Return the distance of each vector from the query."""
         return np.abs(vectors - query).sum(axis=1)

@@ -1,4 +1,4 @@
-"""Two models for Elanus, by names of their own: texts that share words are near each other, and answer each other."""
+"""An embedding model and a reranker for Elanus, both based on word overlap."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ DIMENSION = 256
 
 
 class Words:
-    """Embeds a text as the sum of one direction for each of its words. Words that are long count more."""
+    """Embeds a text as the sum of one random direction per word, weighted by word length."""
 
     def __call__(self, texts: Sequence[str]) -> np.ndarray:
-        """A unit vector for each text."""
+        """Return a unit vector for each text."""
         vectors = np.stack([self._sum(Counter(text.lower().split())) for text in texts])
         lengths = np.linalg.norm(vectors, axis=1, keepdims=True)
         return np.divide(vectors, lengths, where=lengths > 0, out=np.full_like(vectors, DIMENSION**-0.5))
@@ -29,6 +29,6 @@ class Words:
 
 
 def shared_words(query: str, texts: Sequence[str]) -> np.ndarray:
-    """For each text the share of the query's words that it has."""
+    """Return the fraction of the query's words that each text contains."""
     asked = set(query.lower().split())
     return np.array([len(asked.intersection(text.lower().split())) / max(1, len(asked)) for text in texts])

@@ -176,7 +176,7 @@ def check_pod(pod: dict[str, Any]) -> tuple[str, dict[str, str]]:
 def test_broker_wal_examples_in_docs_are_valid() -> None:
     """Every variable in the examples affects the client's configuration."""
     yaml = pytest.importorskip("yaml", reason="needs pyyaml, which kubernetes-validate brings")
-    examples = re.findall(r"^```yaml\n(wal: .*?)^```", (ROOT / "docs/guides/deployment.md").read_text(), re.M | re.S)
+    examples = re.findall(r"^```yaml\n(wal: .*?)^```", (ROOT / "docs/guides/wal.md").read_text(), re.M | re.S)
     found = []
     for example in examples:
         (url, environment), *others = map(check_pod, pods(render(SHARED | yaml.safe_load(example))))

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from pymilvus.grpc_gen import milvus_pb2
+
+from elanus.app.config import settings
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -15,3 +19,17 @@ ROOT = Path(__file__).resolve().parents[2]
 def test_generated_pages_are_current() -> None:
     done = subprocess.run([sys.executable, ROOT / "tools/docs_reference.py", "--check"], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
+
+
+def test_compatibility_page_names_every_call_of_the_installed_client() -> None:
+    page = (ROOT / "docs/reference/compatibility.md").read_text(encoding="utf-8")
+    calls = milvus_pb2.DESCRIPTOR.services_by_name["MilvusService"].methods
+    assert [call.name for call in calls if f"`{call.name}`" not in page] == []
+
+
+def test_prose_names_only_settings_that_exist() -> None:
+    known = {setting.name for setting in settings.describe()}
+    sections = "|".join({name.partition(".")[0] for name in known})
+    pages = (ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md"))
+    named = {name for page in pages for name in re.findall(rf"`((?:{sections})\.\w+)[`= ]", page.read_text("utf-8"))}
+    assert {name for name in named - known if not name.endswith(".py")} == set()

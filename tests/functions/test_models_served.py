@@ -213,11 +213,11 @@ def test_the_examples_of_the_manual(server: LocalServer) -> None:
     ranked = next(text for text in others if text.startswith("ranker ="))
     text = f"{first}\n{ranked}".replace("http://127.0.0.1:19530", server.uri)
     for name in ("found", "judged"):
-        text = text.replace("\nclient.search(", f"\n{name} = client.search(", 1)
+        text = text.replace("\nhits = client.search(", f"\nhits = {name} = client.search(", 1)
     names: dict[str, Any] = {}
     exec(text, names)
-    assert names["found"][0][0]["entity"]["text"].startswith("The kite")
-    scores = [hit["distance"] for hit in names["judged"][0]]
+    assert names["found"][0]["entity"]["text"].startswith("The kite")
+    scores = [hit["distance"] for hit in names["judged"]]
     assert len(scores) == 2
     assert scores[0] > scores[1] + 5
 

@@ -114,7 +114,7 @@ def _add_demo(command: argparse.ArgumentParser) -> None:
 
 
 def _add_settings(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--markdown", action="store_true", help="print the text of docs/settings.md")
+    command.add_argument("--markdown", action="store_true", help="print the text of docs/reference/settings.md")
     command.set_defaults(action=_list_settings)
 
 

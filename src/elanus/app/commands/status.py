@@ -208,7 +208,7 @@ def warnings(nodes: Iterable[NodeReport], now_ms: int) -> list[str]:
 def _warnings(process: ProcessStatus, now_ms: int) -> Iterable[str]:
     yield from certificate_expiry.warnings(process.certificates, now_ms)
     if process.lets_everybody_in:
-        yield f"anyone who can reach {process.client_address} can read and delete everything: see docs/security.md"
+        yield f"anyone who can reach {process.client_address} can read and delete all data: see docs/guides/security.md"
 
 
 # --- formatting -----------------------------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ _KEY_PARTS: Final = frozenset(("apikey", "resource_name", "access_key_id", "secr
 
 
 class ModelSettings(Section, frozen=True, kw_only=True):
-    """Embedding and reranking models, called by the functions of a schema or a search. See docs/models.md."""
+    """Embedding and reranking models, called by the functions of a schema or a search. See docs/guides/models.md."""
 
     addresses: Annotated[
         str,

@@ -1,0 +1,96 @@
+site_name: Elanus
+site_description: A vector database in Python that works with every Milvus client
+site_dir: build/site
+strict: true
+use_directory_urls: false
+
+theme:
+  name: material
+  # No web fonts: the site loads nothing from other hosts.
+  font: false
+  icon:
+    logo: material/bird
+  features: [navigation.tabs, navigation.footer, navigation.top, content.code.copy, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: blue grey
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: blue grey
+extra:
+  generator: false
+extra_css: [site.css]
+
+plugins: [search]
+markdown_extensions:
+  - tables
+  - toc: {permalink: true, toc_depth: 3}
+  - pymdownx.highlight
+  - pymdownx.superfences
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Get started:
+      - Overview: index.md
+      - get-started/install.md
+      - get-started/tutorial.md
+      - get-started/modes.md
+      - get-started/migration.md
+      - get-started/frameworks.md
+  - Guides:
+      - Data:
+          - guides/schemas.md
+          - guides/writes.md
+          - guides/import-export.md
+          - guides/bulk-import.md
+      - Search:
+          - guides/vector-search.md
+          - guides/full-text-search.md
+          - guides/hybrid-search.md
+          - guides/models.md
+          - guides/indexes.md
+      - Operations:
+          - guides/backup.md
+          - guides/security.md
+          - guides/sizing.md
+          - guides/quotas.md
+          - guides/deployment.md
+          - guides/wal.md
+          - guides/monitoring.md
+          - guides/recovery.md
+          - guides/upgrades.md
+          - guides/troubleshooting.md
+      - Extending:
+          - guides/plugins.md
+          - guides/testing.md
+  - Reference:
+      - reference/compatibility.md
+      - reference/python.md
+      - reference/commands.md
+      - reference/settings.md
+      - reference/rest.md
+      - reference/filters.md
+      - reference/indexes.md
+      - reference/search.md
+      - reference/properties.md
+      - reference/analyzers.md
+      - reference/providers.md
+      - reference/privileges.md
+      - reference/metrics.md
+      - reference/errors.md
+      - reference/limits.md
+      - reference/formats.md
+      - reference/benchmarks.md
+  - Concepts:
+      - concepts/architecture.md
+      - concepts/consistency.md
+      - concepts/durability.md
+      - concepts/scaling.md
+      - concepts/simulator.md
+      - concepts/safety-rules.md

@@ -6,7 +6,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from hpack import Decoder, Encoder
@@ -19,6 +19,7 @@ from elanus.http.limits import HttpLimits
 from elanus.http.server import Server
 
 ECHO, HOLD, WRITE = "/test.Service/Echo", "/test.Service/Hold", "/test.Service/Write"
+TALK = "/test.Service/Talk"
 
 
 class Served:
@@ -37,6 +38,7 @@ class Served:
             b"/test.Service/Endless": Method(stream=self._endless),
             b"/test.Service/Refuse": Method(self._refuse),
             b"/test.Service/Fail": Method(self._fail),
+            TALK.encode(): Method(answer_each=lambda message: bytes(int(message))),
         }
         self.server = Server(Site(methods, self._respond), report=self.reports.append, limits=limits)
         self.port = 0
@@ -122,6 +124,54 @@ def serving(limits: HttpLimits | None = None, **listening: Any) -> Iterator[Serv
         loop.call_soon_threadsafe(loop.stop)
         thread.join(10)
         loop.close()
+
+
+@contextmanager
+def delayed_link(served: Served, delay_s: float) -> Iterator[int]:
+    """Relay to the server with a delay in each direction, and yield the relay's port."""
+    links: set[asyncio.Task[Any]] = set()
+    port = served.port
+
+    async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        in_transit: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
+
+        async def deliver() -> None:
+            with suppress(OSError):
+                while True:
+                    due_s, data = await in_transit.get()
+                    await asyncio.sleep(due_s - served.loop.time())
+                    if not data:
+                        return writer.write_eof()
+                    writer.write(data)
+                    await writer.drain()
+
+        async def collect() -> None:
+            with suppress(OSError):
+                while data := await reader.read(1 << 20):
+                    in_transit.put_nowait((served.loop.time() + delay_s, data))
+            in_transit.put_nowait((served.loop.time() + delay_s, b""))
+
+        await asyncio.gather(deliver(), collect())
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError):
+            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
+            with closing(far_writer):
+                await asyncio.gather(carry(reader, far_writer), carry(far_reader, writer))
+
+    async def stop() -> None:
+        listener.close()
+        for link in links:
+            link.cancel()
+        await asyncio.gather(*links, return_exceptions=True)
+
+    listener = served.run(
+        asyncio.start_server(lambda *ends: links.add(asyncio.create_task(relay(*ends))), "127.0.0.1", 0)
+    )
+    try:
+        yield listener.sockets[0].getsockname()[1]
+    finally:
+        served.run(stop())
 
 
 class RawClient:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import queue
 import random
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager
 
 import grpc
 import pytest
@@ -11,12 +14,27 @@ import pytest
 from elanus.http import frames
 from elanus.http.frames import frame
 from elanus.http.limits import HttpLimits
-from tests.http.sites import ECHO, HOLD, WRITE, RawClient, packed, serving
+from tests.http import sites
+from tests.http.sites import ECHO, HOLD, TALK, WRITE, RawClient, Served, delayed_link, packed
 
+Serving = Callable[..., AbstractContextManager[Served]]
 UNBOUNDED = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 
 
-def test_calls_of_any_size() -> None:
+@pytest.fixture(params=[0.0, pytest.param(0.005, marks=pytest.mark.slow)], ids=["direct", "delayed"])
+def serving(request: pytest.FixtureRequest) -> Serving:
+    """Run a test twice: with a direct connection, and through a link with latency."""
+
+    @contextmanager
+    def through_link(limits: HttpLimits | None = None) -> Iterator[Served]:
+        with sites.serving(limits) as served, delayed_link(served, request.param) as port:
+            served.port = port
+            yield served
+
+    return through_link if request.param else sites.serving
+
+
+def test_calls_of_any_size(serving: Serving) -> None:
     with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}", UNBOUNDED) as channel:
         echo = channel.unary_unary(ECHO)
         for size in (0, 1, 16_379, 16_384, 65_536, 1 << 20, 5_000_001):
@@ -29,7 +47,7 @@ def test_calls_of_any_size() -> None:
     assert served.reports == []
 
 
-def test_how_calls_end() -> None:
+def test_how_calls_end(serving: Serving) -> None:
     with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
 
         def failure(name: str, **options: float) -> tuple[grpc.StatusCode, str]:
@@ -54,7 +72,7 @@ def test_how_calls_end() -> None:
 
 
 @pytest.mark.parametrize("compression", [grpc.Compression.Gzip, grpc.Compression.Deflate])
-def test_compressed_messages(compression: grpc.Compression) -> None:
+def test_compressed_messages(serving: Serving, compression: grpc.Compression) -> None:
     with serving(HttpLimits(request_bytes_max=100_000)) as served:
         echo = grpc.insecure_channel(f"127.0.0.1:{served.port}", compression=compression).unary_unary(ECHO)
         assert echo(b"x" * 99_000, timeout=5) == b"x" * 99_000
@@ -64,7 +82,7 @@ def test_compressed_messages(compression: grpc.Compression) -> None:
     assert "larger than max" in raised.value.details()
 
 
-def test_a_client_that_gives_up_ends_reads_and_not_writes() -> None:
+def test_a_client_that_gives_up_ends_reads_and_not_writes(serving: Serving) -> None:
     with serving() as served:
         with RawClient(served.port) as client:
             client.send(client.call(1, b"read", HOLD), client.call(3, b"write", WRITE))
@@ -78,7 +96,7 @@ def test_a_client_that_gives_up_ends_reads_and_not_writes() -> None:
         served.until(lambda: served.ended == 2)
 
 
-def test_an_end_lets_calls_end_and_tells_the_client() -> None:
+def test_an_end_lets_calls_end_and_tells_the_client(serving: Serving) -> None:
     with serving() as served, RawClient(served.port) as client:
         client.send(client.call(1, b"late", HOLD))
         served.until(lambda: served.begun == 1)
@@ -95,7 +113,7 @@ def test_an_end_lets_calls_end_and_tells_the_client() -> None:
         assert client.read() is None
 
 
-def test_the_peer_s_windows_are_kept() -> None:
+def test_the_peer_s_windows_are_kept(serving: Serving) -> None:
     """Two answers to a client that takes 1000 bytes of each, and then more."""
     with serving() as served, RawClient(served.port, (frames.WINDOW_SIZE, 1000)) as client:
         client.send(client.call(1, bytes(5000)), client.call(3, bytes(900)))
@@ -111,7 +129,7 @@ def test_the_peer_s_windows_are_kept() -> None:
         assert len(client.until(frames.DATA, 1)[3]) == 2005
 
 
-def test_plain_requests_and_padding() -> None:
+def test_plain_requests_and_padding(serving: Serving) -> None:
     with serving() as served, RawClient(served.port) as client:
         headers = [(":method", "PUT"), (":scheme", "http"), (":path", "/a?b=c"), (":authority", "there")]
         block = client.encoder.encode(headers)
@@ -126,7 +144,7 @@ def test_plain_requests_and_padding() -> None:
 
 
 def test_bytes_cut_anywhere_say_the_same() -> None:
-    with serving() as served, RawClient(served.port) as client:
+    with sites.serving() as served, RawClient(served.port) as client:
         calls = b"".join(client.call(number, bytes((number,)) * 300) for number in range(1, 41, 2))
         source = random.Random(3)
         at = 0
@@ -141,7 +159,7 @@ def test_bytes_cut_anywhere_say_the_same() -> None:
 def test_nonsense_disturbs_nobody() -> None:
     """Frames with bytes changed at random, and random bytes: the server hangs up or goes on, and raises nothing."""
     source = random.Random(11)
-    with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
+    with sites.serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
         echo = channel.unary_unary(ECHO)
         for _ in range(300):
             with RawClient(served.port) as client:
@@ -153,3 +171,85 @@ def test_nonsense_disturbs_nobody() -> None:
         served.until(lambda: len(served.server._host.connections) == 1)
         assert served.usage.buffered_bytes == 0
     assert served.reports == []
+
+
+def test_idle_connection_answers_a_call_that_crosses_the_goaway(serving: Serving) -> None:
+    with serving() as served, RawClient(served.port) as client:
+        client.send(client.call(1, b"first"))
+        client.answer(1)
+        served.loop.call_soon_threadsafe(next(iter(served.server._host.connections)).retire)
+        *_, ping = client.until(frames.PING)
+        client.send(frames.window(0, 1), frame(frames.PING, 0, 0, bytes(8)))
+        client.until(frames.PING)
+        client.send(client.call(3, b"crossed", HOLD), frame(frames.PING, frames.ACKNOWLEDGED, 0, ping))
+        assert client.until(frames.GOAWAY)[3][:4] == (3).to_bytes(4, "big")
+        client.send(client.call(5, b"repeated elsewhere", WRITE))
+        assert client.until(frames.RESET, 5)[3] == frames.Code.REFUSED.to_bytes(4, "big")
+        served.loop.call_soon_threadsafe(served.gate.set)
+        assert client.answer(3)[0] == packed(b"crossed")
+        assert client.read() is None
+        assert served.begun == 1
+
+
+@pytest.mark.slow
+def test_peer_that_ignores_the_goaway_is_disconnected() -> None:
+    with sites.serving() as served, RawClient(served.port) as client:
+        client.send(client.call(1, b"first"))
+        client.answer(1)
+        served.loop.call_soon_threadsafe(next(iter(served.server._host.connections)).retire)
+        assert [client.end_code(), client.end_code(), client.end_code()] == [0, 0, None]
+        served.until(lambda: not served.server._host.connections)
+
+
+@pytest.mark.slow
+def test_no_call_fails_when_connections_are_retired_under_latency() -> None:
+    with sites.serving() as served, delayed_link(served, 0.01) as port:
+        served.loop.call_soon_threadsafe(served.server.limit_age, 0.15, lambda: 0.5)
+        with grpc.insecure_channel(f"127.0.0.1:{port}") as channel, ThreadPoolExecutor(3) as pool:
+            messages = [b"%d" % number for number in range(120)]
+            assert list(pool.map(channel.unary_unary(ECHO), messages)) == messages
+
+
+@pytest.mark.parametrize("size", [0, 1024])
+def test_smaller_header_table_gets_a_size_update(size: int) -> None:
+    with sites.serving() as served, RawClient(served.port, (frames.HEADER_TABLE_SIZE, size)) as client:
+        client.decoder.max_allowed_table_size = size
+        for number, path in ((1, "/test.Service/None"), (3, ECHO), (5, "/test.Service/Many")):
+            client.decoder.header_table_size = 4096  # the decoder fails unless the next block shrinks it
+            client.send(client.call(number, b"2", path))
+            assert "grpc-status" in client.answer(number)[1]
+
+
+def test_unknown_streaming_method_is_refused_before_its_request_ends(serving: Serving) -> None:
+    with serving() as served, RawClient(served.port) as client:
+        client.send(client.request(1, "/test.Service/None"), frame(frames.DATA, 0, 1, packed(b"more follows")))
+        assert client.answer(1)[1]["grpc-status"] == "12"
+        client.send(client.call(3, b"next"))
+        assert client.answer(3)[0] == packed(b"next")
+
+
+def test_bidirectional_call_answers_each_message_as_it_arrives(serving: Serving) -> None:
+    requests: queue.Queue[bytes | None] = queue.Queue()
+    with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
+        responses = channel.stream_stream(TALK)(iter(requests.get, None), timeout=20)
+        for size in (3, 0, 300_000):
+            requests.put(b"%d" % size)
+            assert next(responses) == bytes(size)
+        requests.put(None)
+        assert list(responses) == []
+        assert served.usage.buffered_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("body", "status"),
+    [(packed(b"1") + packed(b"2"), "0"), (packed(b"1") + b"\0\0", "13"), (packed(b"1000000") * 10, "8")],
+    ids=["complete", "truncated", "responses unread"],
+)
+def test_bidirectional_call_with_fragmented_messages(body: bytes, status: str) -> None:
+    with sites.serving() as served, RawClient(served.port) as client:
+        fragments = [frame(frames.DATA, 0, 1, body[at : at + 4]) for at in range(0, len(body), 4)]
+        client.send(client.request(1, TALK), *fragments, frame(frames.DATA, frames.END_STREAM, 1))
+        received, trailers = client.answer(1)
+        assert trailers["grpc-status"] == status
+        assert status != "0" or received == packed(bytes(1)) + packed(bytes(2))
+        served.until(lambda: served.usage.buffered_bytes == 0)

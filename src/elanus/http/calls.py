@@ -14,12 +14,15 @@ from typing import Final
 from elanus.http import grpc
 from elanus.http.application import GrpcError, HttpRequest, Method
 from elanus.http.flow_control import Sender
-from elanus.http.frames import END_HEADERS, END_STREAM, HEADERS, frame
+from elanus.http.frames import END_STREAM
 from elanus.http.headers import Headers, written
+from elanus.http.limits import UNREAD_REPLY_BYTES_MAX
 from elanus.http.server_state import Host
 from elanus.http.stream import Exchange
 
 _UNEXPECTED: Final = "the server encountered an unexpected error"
+_REPLY_OVERHEAD_BYTES: Final = 512
+"""The memory that a queued response needs besides its content."""
 
 
 class ConnectionCalls:
@@ -41,16 +44,29 @@ class ConnectionCalls:
         """The number of this connection's requests that the server is still working on."""
         return len(self.open) + len(self._left)
 
-    def begin(self, exchange: Exchange) -> None:
-        """Start handling a fully received request."""
-        parts = exchange.body
-        self._free(exchange)
+    def admit(self, exchange: Exchange) -> bool:
+        """Register a request whose headers have arrived. Return False if it was refused.
+
+        An unknown method is refused now, because a streaming client waits for a response before it ends its request.
+        """
+        self.open[exchange.number] = exchange
         if exchange.is_grpc:
             exchange.method = method = self._host.site.methods.get(exchange.pseudo[b":path"])
             if method is None:
                 self.fail(exchange, grpc.Status.UNIMPLEMENTED, "unknown method")
-                return
-            work = self._grpc(exchange, method, *grpc.split(parts))
+                return False
+            exchange.is_bidirectional = method.answer_each is not None
+        return True
+
+    def begin(self, exchange: Exchange) -> None:
+        """Start handling a fully received request."""
+        if exchange.is_bidirectional:
+            self._finish_bidirectional(exchange)
+            return
+        parts = exchange.body
+        self._free(exchange)
+        if exchange.method is not None:
+            work = self._grpc(exchange, exchange.method, *grpc.split(parts))
         else:
             work = self._plain(exchange, b"".join(parts))
         if exchange.timeout:
@@ -82,7 +98,10 @@ class ConnectionCalls:
 
     def refuse(self, exchange: Exchange, status: grpc.Status, code: int, message: str) -> None:
         """End a request with an error and no body: `status` for gRPC, `code` for plain HTTP."""
-        self._end_with(exchange, grpc.refused(status, message) if exchange.is_grpc else ((b":status", b"%d" % code),))
+        if exchange.is_grpc:
+            self.fail(exchange, status, message)
+        else:
+            self._end_with(exchange, ((b":status", b"%d" % code),))
 
     # --- responses --------------------------------------------------------------------------------------------------
     async def _grpc(self, exchange: Exchange, method: Method, head: bytes, content: bytes) -> None:
@@ -119,14 +138,55 @@ class ConnectionCalls:
     async def _stream(self, exchange: Exchange, method: Method, message: bytes) -> None:
         """Stream the response messages, each after the previous one has been sent."""
         assert method.stream is not None
-        self._sender.write(frame(HEADERS, END_HEADERS, exchange.number, grpc.HEAD))
-        exchange.has_begun = True
+        self._send_head(exchange)
         async for reply in method.stream(message, exchange):
             exchange.sent = self._host.loop.create_future()
             self._sender.enqueue(exchange, (b"\0" + len(reply).to_bytes(4, "big"), reply), None)
             await exchange.sent
         self._sender.enqueue(exchange, (), grpc.DONE)
         self._end(exchange)
+
+    def _send_head(self, exchange: Exchange) -> None:
+        if not exchange.has_begun:
+            self._sender.write(self._sender.headers_frame(exchange.number, grpc.HEAD))
+            exchange.has_begun = True
+
+    def answer_received(self, exchange: Exchange) -> bool:
+        """Answer the complete messages that a bidirectional call has received. Return False if the call failed."""
+        assert exchange.method is not None and exchange.method.answer_each is not None
+        if exchange.announced_bytes() + grpc.MESSAGE_HEAD_BYTES > exchange.body_bytes:
+            return True
+        data, at = b"".join(exchange.body), 0
+        unread = sum(map(len, exchange.parts)) + len(exchange.parts) // 2 * _REPLY_OVERHEAD_BYTES
+        try:
+            while (begin := at + grpc.MESSAGE_HEAD_BYTES) <= len(data):
+                end = begin + int.from_bytes(data[at + 1 : begin], "big")
+                if end > len(data):
+                    break
+                if unread > UNREAD_REPLY_BYTES_MAX:
+                    raise GrpcError(grpc.Status.RESOURCE_EXHAUSTED, "read the responses before sending more requests")
+                reply = exchange.method.answer_each(self._message(exchange, data[at:begin], data[begin:end]))
+                self._send_head(exchange)
+                self._sender.enqueue(exchange, (b"\0" + len(reply).to_bytes(4, "big"), reply), None)
+                unread += len(reply) + _REPLY_OVERHEAD_BYTES
+                at = end
+        except GrpcError as error:
+            self.fail(exchange, error.status, error.message)
+            return False
+        exchange.body = [data[at:]] if at < len(data) else []
+        exchange.body_bytes -= at
+        self._host.usage.buffered_bytes -= at
+        return True
+
+    def _finish_bidirectional(self, exchange: Exchange) -> None:
+        if not self.answer_received(exchange):
+            return
+        if exchange.body:
+            self.fail(exchange, grpc.Status.INTERNAL, "the request ends in the middle of a message")
+        else:
+            self._send_head(exchange)
+            self._sender.enqueue(exchange, (), grpc.DONE)
+            self._end(exchange)
 
     async def _plain(self, exchange: Exchange, body: bytes) -> None:
         pseudo, headers = exchange.pseudo, exchange.headers
@@ -142,7 +202,7 @@ class ConnectionCalls:
     # --- completion -------------------------------------------------------------------------------------------------
     def _end_with(self, exchange: Exchange, headers: Headers) -> None:
         if exchange.number in self.open:
-            self._sender.write(frame(HEADERS, END_HEADERS | END_STREAM, exchange.number, written(headers)))
+            self._sender.write(self._sender.headers_frame(exchange.number, written(headers), END_STREAM))
             self._end(exchange)
 
     def _end(self, exchange: Exchange) -> None:

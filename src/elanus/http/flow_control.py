@@ -22,6 +22,8 @@ from elanus.http.frames import (
 
 SLICE_BYTES_MAX: Final = 256 * 1024
 """The most that a queued response sends per turn, even if the peer accepts larger frames."""
+_EMPTY_TABLE: Final = b"\x20"
+"""HPACK's dynamic table size update to 0."""
 
 
 class Usage:
@@ -64,6 +66,7 @@ class Sender:
         self._transport = transport
         self._usage = usage
         self._held: list[bytes] | None = None
+        self._block_prefix = b""
         self.waiting: dict[int, Outgoing] = {}
         """Queued responses, by stream id."""
 
@@ -87,6 +90,17 @@ class Sender:
         else:
             self._held.append(data)
 
+    def empty_header_table(self) -> None:
+        """Start header blocks with the size update that a peer expects after it shrinks the table (RFC 7541, 4.2).
+
+        Responses never use the table, so size 0 satisfies every limit.
+        """
+        self._block_prefix = _EMPTY_TABLE
+
+    def headers_frame(self, number: int, block: bytes, flags: int = 0) -> bytes:
+        """Encode a HEADERS frame with a complete header block."""
+        return frame(HEADERS, END_HEADERS | flags, number, self._block_prefix + block)
+
     # --- responses --------------------------------------------------------------------------------------------------
     def answer(self, to: Outgoing, head: bytes, parts: tuple[bytes, bytes], trailers: bytes) -> None:
         """Send a complete response: a header block, a body in two parts, and a trailer block."""
@@ -95,6 +109,7 @@ class Sender:
         number = to.number.to_bytes(4, "big")
         if size <= self.frame_bytes_max and size <= self.window and size <= to.window and not self.is_paused:
             self.window -= size
+            head = self._block_prefix + head
             self.write(
                 b"".join(
                     (
@@ -105,7 +120,7 @@ class Sender:
                 )
             )
             return
-        self.write(frame(HEADERS, END_HEADERS, to.number, head))
+        self.write(self.headers_frame(to.number, head))
         self.enqueue(to, parts, trailers)
 
     def enqueue(self, to: Outgoing, parts: tuple[bytes, ...], trailers: bytes | None) -> None:
@@ -162,7 +177,7 @@ class Sender:
             self._transport.write(frame(DATA, END_STREAM, to.number))
         del self.waiting[to.number]
         if to.trailers:
-            self._transport.write(frame(HEADERS, END_HEADERS | END_STREAM, to.number, to.trailers))
+            self._transport.write(self.headers_frame(to.number, to.trailers, END_STREAM))
         if to.sent is not None and not to.sent.done():
             to.sent.set_result(None)
         return True

@@ -6,12 +6,15 @@ the server without violating the protocol: frames that advance no request are co
 waiting must make regular progress.
 
 `retire` sends GOAWAY twice: first with the maximum stream id, so that requests in transit are still answered, and then,
-once a ping has been acknowledged, with the last accepted stream id.
+once a ping has been acknowledged, with the last accepted stream id. When the last response is written, the server
+closes its sending side and waits for the peer to close: a socket that receives data after it is closed resets the
+connection, which discards responses that are still in transit.
 """
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from elanus.http import frames, grpc
@@ -26,6 +29,8 @@ from elanus.http.limits import (
     CONTINUATIONS_MAX,
     FORGOTTEN_STREAMS_MAX,
     FRAME_BYTES_MAX,
+    HEADER_TABLE_BYTES,
+    ROUND_TRIP_S_MAX,
     STREAM_WINDOW_BYTES,
 )
 from elanus.http.server_state import Host
@@ -68,7 +73,10 @@ class Http2Connection(asyncio.Protocol):
         """The time, response count and sent frame count when idle frames were last credited."""
         self._is_greeted = False
         self._is_ending = False
-        self._end: asyncio.TimerHandle | None = None
+        self._last_accepted = frames.NUMBER_MAX
+        """The stream id in the final GOAWAY, once that is sent. The peer repeats later requests elsewhere."""
+        self._is_closing = False
+        self._timers: list[asyncio.TimerHandle] = []
         self._body_bytes = 0
         """The total body bytes received."""
         self._patience = Patience(host.loop, host.limits, self._waits, self._progress, transport.abort)
@@ -76,11 +84,13 @@ class Http2Connection(asyncio.Protocol):
 
     # --- the transport ----------------------------------------------------------------------------------------------
     def data_received(self, data: bytes) -> None:
+        if self._is_closing:
+            return
         self._sender.hold()
         try:
             self._take(data)
         except ConnectionFault as fault:
-            self._sender.write(frames.going_away(self._last, fault.code, fault.reason))
+            self._sender.write(frames.going_away(min(self._last, self._last_accepted), fault.code, fault.reason))
             self._sender.release()
             self._transport.close()
             self._host.loop.call_later(_CLOSE_S_MAX, self._transport.abort)
@@ -92,8 +102,9 @@ class Http2Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Abandon all requests and release their resources."""
         self._patience.end()
-        if self._end is not None:
-            self._end.cancel()
+        self._is_closing = True
+        for timer in self._timers:
+            timer.cancel()
         self._calls.drop_all()
         self._sender.forget_all()
         self._host.ended(self)
@@ -114,15 +125,29 @@ class Http2Connection(asyncio.Protocol):
             self._is_ending = True
             notice = frames.going_away(frames.NUMBER_MAX, Code.NO_ERROR)
             self._sender.write(notice + frame(frames.PING, 0, 0, _FAREWELL))
-            self._end = self._host.loop.call_later(self._limits.end_s_max, self.cut)
+            self._timers.append(self._host.loop.call_later(ROUND_TRIP_S_MAX, self._stop_accepting))
+            self._timers.append(self._host.loop.call_later(self._limits.end_s_max, self.cut))
+
+    def _stop_accepting(self) -> None:
+        """Send the final GOAWAY, because the peer has seen the first one or has had the time to."""
+        if self._last_accepted == frames.NUMBER_MAX and not self._transport.is_closing():
+            self._last_accepted = min(self._last, frames.NUMBER_MAX - 1)
+            self._sender.write(frames.going_away(self._last, Code.NO_ERROR))
+            self._ended()
 
     def cut(self) -> None:
         """Abort the connection."""
         self._transport.abort()
 
     def _close_when_done(self) -> None:
-        if self._is_ending and not self._calls.open and not self._sender.waiting:
-            self._transport.close()
+        if self._last_accepted == frames.NUMBER_MAX or self._calls.open or self._sender.waiting:
+            return
+        if not self._is_closing and not self._transport.is_closing():
+            self._is_closing = True
+            self._timers.append(self._host.loop.call_later(ROUND_TRIP_S_MAX, self._transport.close))
+            if not self._peer.is_encrypted:  # TLS has no half-close here; the peer closes after the GOAWAY
+                with suppress(OSError):  # the peer has closed already
+                    self._transport.write_eof()
 
     def _ended(self) -> None:
         """Handle the end of a request. Closing is deferred so that the last write is flushed first."""
@@ -137,7 +162,7 @@ class Http2Connection(asyncio.Protocol):
             or self._partial
             or self._block
             or self._sender.waiting
-            or any(exchange.task is None for exchange in self._calls.open.values())
+            or any(exchange.is_incomplete for exchange in self._calls.open.values())
         )
 
     def _progress(self) -> tuple[int, int]:
@@ -258,8 +283,7 @@ class Http2Connection(asyncio.Protocol):
             if not flags & frames.ACKNOWLEDGED:
                 self._reply(frame(frames.PING, frames.ACKNOWLEDGED, 0, payload))
             elif self._is_ending and payload == _FAREWELL:
-                self._sender.write(frames.going_away(self._last, Code.NO_ERROR))
-                self._host.loop.call_soon(self._close_when_done)
+                self._stop_accepting()
         elif kind == frames.SETTINGS:
             if len(payload) % 6 or (flags & frames.ACKNOWLEDGED and payload):
                 raise ConnectionFault(Code.FRAME_SIZE, "a SETTINGS frame must have six bytes per setting")
@@ -286,6 +310,8 @@ class Http2Connection(asyncio.Protocol):
             if not frames.FIRST_FRAME_BYTES_MAX <= value <= frames.LAST_FRAME_BYTES_MAX:
                 raise ConnectionFault(Code.PROTOCOL, "a frame size is out of range")
             self._sender.frame_bytes_max = value
+        elif setting == frames.HEADER_TABLE_SIZE and value < HEADER_TABLE_BYTES:
+            self._sender.empty_header_table()
         elif setting == frames.ENABLE_PUSH and value > 1:
             raise ConnectionFault(Code.PROTOCOL, "SETTINGS_ENABLE_PUSH must be 0 or 1")
 
@@ -356,14 +382,16 @@ class Http2Connection(asyncio.Protocol):
             self._trailers(flags, number, headers)
             return
         self._last = number
-        if self._calls.count >= self._limits.requests_max:
+        if self._calls.count >= self._limits.requests_max or number > self._last_accepted:
             self._count_idle()
             raise StreamFault(number, Code.REFUSED)
         exchange = Exchange(number, self._first_window, self._peer)
         if not exchange.accept(headers):
             raise StreamFault(number, Code.PROTOCOL)
-        self._calls.open[number] = exchange
-        if flags & frames.END_STREAM:
+        if not self._calls.admit(exchange):
+            if not flags & frames.END_STREAM:
+                self._stop_receiving(exchange)
+        elif flags & frames.END_STREAM:
             self._complete(exchange)
 
     def _trailers(self, flags: int, number: int, headers: Headers) -> None:
@@ -404,9 +432,12 @@ class Http2Connection(asyncio.Protocol):
             self._count_idle()
         if flags & frames.END_STREAM:
             self._complete(exchange)
-        elif self._has_room(exchange) and exchange.received >= STREAM_WINDOW_BYTES // 2:
-            self._sender.write(frames.window(number, exchange.received))
-            exchange.received = 0
+        elif self._has_room(exchange):
+            if exchange.is_bidirectional and not self._calls.answer_received(exchange):
+                self._stop_receiving(exchange)
+            elif exchange.received >= STREAM_WINDOW_BYTES // 2:
+                self._sender.write(frames.window(number, exchange.received))
+                exchange.received = 0
 
     def _complete(self, exchange: Exchange) -> None:
         """Dispatch a fully received request."""
@@ -425,6 +456,10 @@ class Http2Connection(asyncio.Protocol):
         else:
             return True
         self._calls.refuse(exchange, *refusal)
+        self._stop_receiving(exchange)
+        return False
+
+    def _stop_receiving(self, exchange: Exchange) -> None:
+        """Tell the peer to stop sending a request that has been answered already."""
         self._sender.write(frames.reset(exchange.number, Code.NO_ERROR))
         self._forget(exchange.number)
-        return False

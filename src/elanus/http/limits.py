@@ -15,6 +15,10 @@ MIB: Final = 1024 * KIB
 
 GREETING_S_MAX: Final = 10.0
 """How long a new connection has to reveal its protocol."""
+ROUND_TRIP_S_MAX: Final = 1.0
+"""How long a graceful shutdown waits for the peer to acknowledge the GOAWAY, and then to close the connection."""
+UNREAD_REPLY_BYTES_MAX: Final = 4 * MIB
+"""The unsent responses of one bidirectional call, beyond which further request messages end the call."""
 HEADER_TABLE_BYTES: Final = 4096
 """The size of a connection's HPACK dynamic table (the protocol's default)."""
 CONTINUATIONS_MAX: Final = 16

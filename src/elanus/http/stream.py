@@ -28,6 +28,7 @@ class Exchange(Outgoing):
         "expected_bytes",
         "has_begun",
         "headers",
+        "is_bidirectional",
         "is_grpc",
         "method",
         "peer",
@@ -45,6 +46,7 @@ class Exchange(Outgoing):
         self.pseudo: dict[bytes, bytes] = {}
         """`:method`, `:path`, `:scheme` and `:authority`."""
         self.is_grpc = False
+        self.is_bidirectional = False
         self.timeout = b""
         """The raw `grpc-timeout` value; empty if there is none."""
         self.method: Method | None = None
@@ -60,6 +62,11 @@ class Exchange(Outgoing):
         self.task: asyncio.Task[None] | None = None
         """The handler's task; None until the request is complete."""
         self.timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether the peer owes the rest of a request. A bidirectional call may idle between messages."""
+        return bool(self.body) if self.is_bidirectional else self.task is None
 
     def accept(self, headers: Headers) -> bool:
         """Validate and store the request headers; return False if they violate the protocol."""

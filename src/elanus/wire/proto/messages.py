@@ -48,6 +48,7 @@ class Messages:
     """The message classes by unqualified name, and the service's methods.
 
     `unread` maps (message, field number) to the name of each request field that was removed from the classes.
+    `files` are the serialized file descriptors with all their fields, each after its dependencies.
     """
 
     def __init__(
@@ -56,7 +57,9 @@ class Messages:
         methods: dict[str, ServiceMethod],
         enums: dict[str, dict[str, int]],
         unread: dict[tuple[str, int], str],
+        files: tuple[bytes, ...] = (),
     ) -> None:
+        self.files = files
         self._classes = classes
         self.methods = methods
         self.enums = enums
@@ -83,8 +86,10 @@ def load_messages(folder: str) -> Messages:
     pool = descriptor_pool.DescriptorPool()
     files = _files(folder, _ROOT_FILE, set())
     unread: dict[tuple[str, int], str] = {}
+    complete: list[bytes] = []
     for file in files:
         add_later(file)
+        complete.append(file.SerializeToString())
         unread |= _leave_out_unread(file)
         pool.AddSerializedFile(file.SerializeToString())
     classes: dict[str, Any] = {}
@@ -109,7 +114,7 @@ def load_messages(folder: str) -> Messages:
         )
         for method in pool.FindServiceByName(SERVICE).methods
     }
-    return Messages(classes, methods, enums, unread)
+    return Messages(classes, methods, enums, unread, tuple(complete))
 
 
 def _generated_folder() -> str:

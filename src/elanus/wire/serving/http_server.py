@@ -21,6 +21,7 @@ from elanus.wire.dispatch import Calls, Gate, Observe, Report, too_large
 from elanus.wire.proto.messages import SERVICE
 from elanus.wire.rest.dispatch import RestFront
 from elanus.wire.rpc_table import CALLS
+from elanus.wire.serving import reflection
 from elanus.wire.serving.addresses import socket_path, taken
 from elanus.wire.serving.backup_http import PREFIX, BackupFront
 from elanus.wire.serving.certificates import Certificates
@@ -52,6 +53,7 @@ class HttpServer:
         }
         methods[CHECK.encode()] = Method(self._health.check)
         methods[WATCH.encode()] = Method(stream=self._health.watch)
+        methods |= dict.fromkeys(reflection.PATHS, Method(answer_each=reflection.answer))
         rest = RestFront(runtime, self._calls, version=__version__, allowed=web_origins)
         limits = HttpLimits(request_bytes_max=REQUEST_BYTES_MAX, too_large=too_large)
         self._rest = rest

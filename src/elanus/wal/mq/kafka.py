@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from elanus.base.errors import OutcomeUnknownError, OverloadedError, StorageError, if_possible
+from elanus.base.errors import ElanusError, OutcomeUnknownError, OverloadedError, StorageError, if_possible
 from elanus.base.runtime.interfaces import Runtime
 from elanus.objects.remote import MissingLibraryError, StoreRefusesError
 from elanus.wal.log import TruncatedError
@@ -54,6 +54,8 @@ KEPT: Final = {
     "unclean.leader.election.enable": "false",
 }
 """Required topic settings. With other values a topic can lose acknowledged records."""
+_REDPANDA_REQUIRED: Final = {name: KEPT[name] for name in ("cleanup.policy", "retention.ms", "retention.bytes")}
+"""Redpanda has no unclean leader election, and does not report that setting."""
 
 
 class KafkaLocation(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,9 +94,16 @@ def new_topic(brokers: int) -> tuple[int, dict[str, str]]:
 
 def faults(replicas: int, settings: Mapping[str, Any]) -> list[str]:
     """Return the changes that the operator must make before a topic with these settings is safe."""
+    is_redpanda = any(name.startswith("redpanda.") for name in settings)
+    required = _REDPANDA_REQUIRED if is_redpanda else KEPT
     found = [
-        f"{name}={wanted} (now {settings.get(name)})" for name, wanted in KEPT.items() if settings.get(name) != wanted
+        f"{name}={value} (now {settings.get(name)})" for name, value in required.items() if settings.get(name) != value
     ]
+    if is_redpanda:
+        # Redpanda acknowledges what a Raft majority has synced to disk, unless write caching is on.
+        if settings.get("write.caching") not in (None, "false", "disabled"):
+            found.append(f"write.caching=false (now {settings['write.caching']})")
+        return found
     copies = int(settings.get("min.insync.replicas") or 1)
     synced = settings.get("flush.messages") == "1"
     # A broker acknowledges from its page cache, so a second machine must have the message or it must be synced.
@@ -215,18 +224,24 @@ class KafkaBroker:
         try:
             return await self.runtime.tasks.timeout(self._call_within_s, _result(future))
         except TimeoutError:
-            why = f" ({self._trouble})" if self._trouble else ""
-            raise StorageError(f"kafka://{self._location.servers}: no answer{why}") from None
+            raise StorageError(f"kafka://{self._location.servers}: no answer{self._cause()}") from None
         except self.library.KafkaException as error:
             raise self.error(error.args[0]) from None
 
     def error(self, error: Any) -> KafkaError:
         """Convert a client error to a KafkaError."""
-        why = f" ({self._trouble})" if self._trouble and error.code() < 0 else ""
+        why = self._cause() if error.code() < 0 else ""
         return KafkaError(f"kafka://{self._location.servers}: {error.str()}{why}", error.name())
 
+    def _cause(self) -> str:
+        """Return the last connection error, such as a rejected password, as a suffix for a message."""
+        self.admin.poll(0)  # error callbacks run only during a poll
+        return f" ({self._trouble})" if self._trouble else ""
+
     def _complain(self, error: Any) -> None:
-        self._trouble = error.str()
+        # "All brokers are down" follows every specific error, and must not replace it.
+        if error.name() != "_ALL_BROKERS_DOWN" or not self._trouble:
+            self._trouble = error.str()
 
     # --- shared producer and consumers ------------------------------------------------------------------------------
     def send(self, topic: str, message: bytes) -> asyncio.Future[Offset | None]:
@@ -272,6 +287,10 @@ async def _result(future: Any) -> Any:
     return await asyncio.wrap_future(future)
 
 
+def _is_fatal(error: Any) -> bool:
+    return bool(error.fatal() or error.name() == "_FATAL")
+
+
 class _Sender:
     """A producer, polled while messages are in flight."""
 
@@ -279,7 +298,7 @@ class _Sender:
         self.ended = False
         """Whether a fatal error has ended the producer."""
         self._broker = broker
-        self._in_flight = 0
+        self._in_flight: set[asyncio.Future[Offset | None]] = set()
         self._polling = False
         settings = {
             "acks": "all",
@@ -300,9 +319,10 @@ class _Sender:
         try:
             self._producer.produce(topic, message, partition=0, on_delivery=delivered)
         except (self._broker.library.KafkaException, BufferError) as error:
+            self.ended = self.ended or (not isinstance(error, BufferError) and _is_fatal(error.args[0]))
             answer.set_exception(StorageError(f"{topic}: {error}"))
             return answer
-        self._in_flight += 1
+        self._in_flight.add(answer)
         if not self._polling:
             self._polling = True
             self._broker.runtime.tasks.spawn(self._poll(), name="kafka answers")
@@ -315,12 +335,16 @@ class _Sender:
                     await self._broker.runtime.compute.run_io(self._producer.poll, _POLLING_S)
                 except OverloadedError:
                     await self._broker.runtime.clock.sleep(_POLLING_S)
+                except self._broker.library.KafkaException as error:  # how the library reports a fatal error
+                    self.ended = True
+                    for answer in tuple(self._in_flight):
+                        self._settle(answer, error.args[0], -1)
         finally:
             self._polling = False
 
     def _settle(self, answer: asyncio.Future[Offset | None], error: Any, offset: int) -> None:
-        self._in_flight -= 1
-        self.ended = self.ended or (error is not None and error.fatal())
+        self._in_flight.discard(answer)
+        self.ended = self.ended or (error is not None and _is_fatal(error))
         if answer.done():
             return
         if error is not None:
@@ -366,28 +390,33 @@ class KafkaReader:
         self._name = start.topic
         self._consumer = broker.take_consumer()
         self._consumer.assign([start])
+        self._failure: ElanusError | None = None
+        """Raised after the messages that preceded it. The client reports an error once, and then stops fetching."""
 
     async def next(self) -> Sequence[tuple[Offset, bytes]]:
         pause_s = 0.0
-        while True:
+        while self._failure is None:
             # Yield even if messages are available: a replay must not block the event loop.
             await self._broker.runtime.clock.sleep(pause_s)
             found = []
             for message in self._consumer.consume(MESSAGES_READ_MAX, 0):
                 if message.error() is None:
                     found.append((Offset(0, message.offset()), message.value()))
-                elif not found:
-                    self._raise(message.error())
+                elif failure := self._failure_of(message.error()):
+                    self._failure = failure
+                    break
             if found:
                 return found
             pause_s = min(max(POLL_S, 2 * pause_s), POLL_MAX_S)
+        raise self._failure
 
-    def _raise(self, error: Any) -> None:
-        """Raise the error unless the client recovers from it by itself."""
+    def _failure_of(self, error: Any) -> ElanusError | None:
+        """Convert a consumer error. Return None if the client recovers from it by itself."""
         if error.name() == "_AUTO_OFFSET_RESET":
-            raise TruncatedError(f"{self._name}: {error.str()}")
+            return TruncatedError(f"{self._name}: {error.str()}")
         if not error.retriable() and not error.name().startswith("_"):
-            raise self._broker.error(error)
+            return self._broker.error(error)
+        return None
 
     async def close(self) -> None:
         consumer, self._consumer = self._consumer, None

@@ -4,6 +4,8 @@ It works around these differences between the library and the interface in `clie
 
 - A producer continues with later messages after one has failed. So a failure closes the producer, and the next append
   creates a new one.
+- After a topic is unloaded, a producer sometimes answers nothing until its send timeout. So a stalled producer is
+  replaced, and its unacknowledged messages are sent again in order. Readers ignore the duplicates (`fencing`).
 - A reader silently skips deleted messages. So at every gap in the offsets, we check what the topic still retains.
 - Creating a producer or reader may hang while the topic moves to another broker, so it is retried.
 - The asyncio API aborts the process if a reply arrives after the loop has closed, and loses a message when a read is
@@ -20,6 +22,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from elanus.base.errors import ElanusError, OutcomeUnknownError, StorageError, if_possible
@@ -40,6 +43,8 @@ MESSAGES_READ_MAX: Final = 64
 """Messages per read, and size of the prefetch queue."""
 APPEND_WITHIN_S: Final = 60
 """Send timeout. A message that is unacknowledged after it ends its writer."""
+STALL_S: Final = 3.0
+"""A producer is replaced when its oldest message stays unacknowledged for one to two times this long."""
 CREATE_WITHIN_S: Final = 30.0
 """Retry deadline for creating a producer or a reader."""
 POLL_S: Final = 0.001
@@ -69,6 +74,14 @@ class PulsarBroker:
         return self._topics[pchannel]
 
 
+@dataclass(slots=True)
+class _Producer:
+    """A producer of the library, and its unacknowledged messages in the order of sending."""
+
+    handle: Any
+    in_flight: dict[asyncio.Future[Offset | None], bytes] = field(default_factory=dict)
+
+
 class PulsarTopic:
     """A `Topic` backed by a non-partitioned Pulsar topic."""
 
@@ -80,8 +93,9 @@ class PulsarTopic:
         self._client = client
         self._admin = admin
         self._path = path
-        self._producer: Any = None
+        self._producer: _Producer | None = None
         self._connecting = False
+        self._watching = False
         self._unsent: deque[tuple[bytes, asyncio.Future[Offset | None]]] = deque()
         """Messages that wait for a producer."""
 
@@ -113,7 +127,7 @@ class PulsarTopic:
     async def _connect(self) -> None:
         failure: ElanusError = StorageError(f"{self.name}: connecting was interrupted")
         try:
-            self._producer = await self._client.producer(self.name)
+            self._producer = _Producer(await self._client.producer(self.name))
         except ElanusError as error:
             failure = error
         finally:
@@ -124,24 +138,63 @@ class PulsarTopic:
         self._send_all()
 
     def _send_all(self) -> None:
-        while self._unsent:
+        while self._unsent and self._producer is not None:
             self._send(self._producer, *self._unsent.popleft())
+        if not self._watching:
+            self._watching = True
+            self._runtime.tasks.spawn(self._watch(), name=f"watch {self.name}")
 
-    def _send(self, producer: Any, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
+    def _oldest(self) -> asyncio.Future[Offset | None] | None:
+        """Return the result of the oldest message in flight, if any."""
+        return next(iter(self._producer.in_flight), None) if self._producer else None
+
+    async def _watch(self) -> None:
+        """Replace a stalled producer, once per stall: a broker that is merely slow gets the whole send timeout."""
+        stalled = None
+        try:
+            while (oldest := self._oldest()) is not None:
+                await self._runtime.clock.sleep(STALL_S)
+                if oldest is self._oldest() and oldest is not stalled:
+                    stalled = oldest
+                    await self._replace_producer(oldest)
+        finally:
+            self._watching = False
+
+    async def _replace_producer(self, oldest: asyncio.Future[Offset | None]) -> None:
+        """Send the messages in flight with a new producer, unless the current one recovers in the meantime."""
+        try:
+            unused = await self._client.producer(self.name)
+        except ElanusError:
+            return  # the broker is unreachable; the current producer reports that at its send timeout
+        if self._producer is not None and oldest is self._oldest():
+            old, self._producer = self._producer, _Producer(unused)
+            unused = old.handle
+            for answer, message in old.in_flight.items():
+                self._send(self._producer, message, answer)
+            old.in_flight.clear()
+        self._close(unused)
+
+    def _close(self, handle: Any) -> None:
+        self._runtime.tasks.spawn(self._client.end(handle, self.name), name=f"disconnect {self.name}")
+
+    def _send(self, producer: _Producer, message: bytes, answer: asyncio.Future[Offset | None]) -> None:
         loop = answer.get_loop()
 
         def answered(result: Any, found: Any) -> None:  # on a library thread: an exception would abort
             with suppress(RuntimeError):  # the loop has closed
                 loop.call_soon_threadsafe(self._answered, producer, answer, result, found)
 
-        producer.send_async(message, answered)
+        producer.in_flight[answer] = message
+        producer.handle.send_async(message, answered)
 
-    def _answered(self, producer: Any, answer: asyncio.Future[Offset | None], result: Any, found: Any) -> None:
+    def _answered(self, producer: _Producer, answer: asyncio.Future[Offset | None], result: Any, found: Any) -> None:
+        if producer.in_flight.pop(answer, None) is None:
+            return  # the message was sent again, and that producer's result counts
         error = self._client.error(result, self.name)
         _settle(answer, error or _offset(found))
         if error is not None and self._producer is producer:
             self._producer = None
-            self._runtime.tasks.spawn(self._client.end(producer, self.name), name=f"disconnect {self.name}")
+            self._close(producer.handle)
 
 
 class PulsarReader:

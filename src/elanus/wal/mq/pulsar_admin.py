@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import ssl
+from http.client import HTTPException
 from typing import Any, Final, NamedTuple
 from urllib.error import HTTPError
 from urllib.parse import quote
@@ -31,6 +32,8 @@ _REQUEST_S: Final = 15.0
 _BACKOFF_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
 _TOPIC_POLICIES: Final = ("messageTTL", "backlogQuotaMap", "inactiveTopicPolicies")
+_RETRIED: Final = (408, 429)
+"""Client error statuses that are temporary: a request timeout, and the broker's rate limit."""
 _EARLIEST: Final = {"ledgerId": -1, "entryId": -1}
 _CUT: Final = {"cut": "true"}
 
@@ -105,7 +108,7 @@ class PulsarAdmin:
     async def _call(self, method: str, path: str, body: object = None, *, but: tuple[int, ...] = ()) -> _Reply:
         """Make an idempotent request with retries, and return a reply that succeeded or has a status in `but`.
 
-        Raises StoreRefusesError for a 3xx or 4xx status, and StorageError at the retry deadline.
+        Raises StoreRefusesError for a permanent 3xx or 4xx status, and StorageError at the retry deadline.
         """
         url = f"{self._location.admin_url}/admin/v2/{quote(path, safe='/?=')}"
         deadline_s = self._runtime.clock.monotonic_s() + CALL_WITHIN_S
@@ -114,26 +117,30 @@ class PulsarAdmin:
             reply = await self._runtime.compute.run_io(self._ask, method, url, body)
             if 200 <= reply.status < 300 or reply.status in but:
                 return reply
-            if 300 <= reply.status < 500:
+            if 300 <= reply.status < 500 and reply.status not in _RETRIED:
                 raise StoreRefusesError(f"{method} {url}: {reply.status} {reply.body}")
             if self._runtime.clock.monotonic_s() >= deadline_s:
                 raise StorageError(f"{method} {url}: {reply.body}")
             await self._runtime.clock.sleep(backoff.next_s())
 
     def _ask(self, method: str, url: str, body: object) -> _Reply:
-        """Send one request. Status 0 means that there was no response."""
+        """Send one request. Status 0 means that there was no complete response."""
         headers = {"Content-Type": "application/json", **self._identity()}
         request = Request(url, None if body is None else msgspec.json.encode(body), headers, method=method)
+        try:
+            return self._exchange(request)
+        except (OSError, HTTPException) as error:  # includes urllib's own errors, and a truncated response
+            if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
+                raise StoreRefusesError(f"{url}: {error}") from None
+            return _Reply(0, str(error))
+
+    def _exchange(self, request: Request) -> _Reply:
         try:
             with self._opener.open(request, timeout=_REQUEST_S) as answer:
                 return _Reply(answer.status, _decoded(answer.read()))
         except HTTPError as error:
             with error:
                 return _Reply(error.code, _decoded(error.read()) or error.reason)
-        except OSError as error:  # includes urllib's own errors
-            if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
-                raise StoreRefusesError(f"{url}: {error}") from None
-            return _Reply(0, str(error))
 
     def _identity(self) -> dict[str, str]:
         location = self._location

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import time
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ import pytest
 
 from elanus.base.errors import ElanusError, OverloadedError
 from elanus.base.runtime.system import SystemClock
+from elanus.functions.providers.batches import plan_batches
 from elanus.functions.providers.http import HttpListener, Post
 from elanus.functions.providers.models import Models
 from elanus.functions.providers.query_cache import KeptQueries
@@ -173,3 +175,88 @@ def test_a_provider_that_wants_calls_at_once_and_refuses_them_is_not_flooded(ser
     server.faults += [Fault(429, "busy", {"Retry-After": "0"})] * 1000
     refused(OverloadedError, "429 busy", server)
     assert 4 < len(server.calls) < 20
+
+
+def test_batches_respect_both_limits() -> None:
+    texts = pa.array(["x" * size for size in (0, 3, 3, 3, 30, 15, 15, 100, 1)])
+    assert [(part.start, part.stop) for part in plan_batches(texts, 3, 10)] == [
+        (0, 3),
+        (3, 4),
+        (4, 5),
+        (5, 7),
+        (7, 8),
+        (8, 9),
+    ]
+    assert plan_batches(texts, 5, 0) == [slice(0, 5), slice(5, 9)]
+
+
+@pytest.mark.parametrize(
+    ("params", "batch", "tokens_max"),
+    [
+        ({"provider": "openai", "max_client_batch_size": "7"}, 7, 300_000),
+        ({"provider": "voyageai", "max_client_batch_size": "9999"}, 128, 120_000),
+        ({"provider": "dashscope", "model_name": "text-embedding-v4"}, 10, 0),
+    ],
+)
+def test_limits_of_providers(params: dict[str, str], batch: int, tokens_max: int) -> None:
+    async def work(models: Models) -> tuple[int, int]:
+        embedder = models.embedder({"model_name": "m", **params}, VECTOR)
+        return embedder.batch, embedder.tokens_max
+
+    keys = {f"MILVUS_{params['provider'].upper()}_API_KEY": KEY}
+    assert with_models(work, environment=keys)[0] == (batch, tokens_max)
+
+
+@pytest.mark.parametrize("status", [400, 413, 422])
+def test_a_refused_batch_is_halved(server: ModelServer, status: int) -> None:
+    server.faults += [Fault(status, "too many tokens")] * 2
+    vectors, _ = embedded(server, list("abcde"))
+    np.testing.assert_allclose(vectors, [direction(text) for text in "abcde"], atol=1e-6)
+    assert ["".join(call.body["input"]) for call in server.calls] == ["abcde", "ab", "a", "b", "cde"]
+
+
+@pytest.mark.parametrize(("status", "calls"), [(400, 8), (401, 1), (404, 1)])
+def test_a_refusal_with_another_cause_costs_few_calls(server: ModelServer, status: int, calls: int) -> None:
+    server.faults += [Fault(status, "no such model")] * 100
+    with pytest.raises(RequestError):
+        embedded(server, [str(number) for number in range(128)])
+    assert len(server.calls) == calls
+
+
+def test_a_retry_delay_in_the_body_is_honoured(server: ModelServer) -> None:
+    details = [{"@type": "type.googleapis.com/google.rpc.RetryInfo", "retryDelay": "12.5s"}]
+    server.faults += [Fault(429, json.dumps({"error": {"message": "quota", "details": details}}))]
+    assert embedded(server, ["a"])[1] == pytest.approx(12.5)
+
+
+def test_a_retry_does_not_send_finished_batches_again(server: ModelServer) -> None:
+    async def work(models: Models) -> None:
+        params = {"provider": "openai", "model_name": "m", "url": server.origin, "max_client_batch_size": "2"}
+        texts = pa.array(list("abcdef"), pa.large_string())
+        server.faults += [Fault(), Fault(429, "quota", {"Retry-After": "45"})]
+        with pytest.raises(OverloadedError):
+            await models.embedder(params, VECTOR).embed(texts)
+        await models._clock.sleep(45)
+        vectors = await models.embedder(params, VECTOR).embed(texts)
+        np.testing.assert_allclose(vectors, [direction(text) for text in "abcdef"], atol=1e-6)
+        assert ["".join(call.body["input"]) for call in server.calls] == ["ab", "cd", "cd", "ef"]
+        await models.embedder(params, VECTOR).embed(texts)
+        assert len(server.calls) == 7  # nothing is retained after a success
+
+    with_models(work, server.origin, calls_max=1)
+
+
+@pytest.mark.parametrize("scheme", ["http://", ""])
+def test_the_proxy_gets_its_password(server: ModelServer, monkeypatch: pytest.MonkeyPatch, scheme: str) -> None:
+    """The server acts as the proxy, and answers by itself."""
+    monkeypatch.setenv("http_proxy", f"{scheme}ann:p%40ss@{server.origin.removeprefix('http://')}")
+    monkeypatch.setenv("no_proxy", "")
+
+    async def work(models: Models) -> None:
+        params = {"provider": "openai", "model_name": "m", "url": "http://provider.invalid"}
+        await models.embedder(params, VECTOR).embed(pa.array(["a"]))
+
+    with_models(work, "http://provider.invalid")
+    (call,) = server.calls
+    assert call.path == "http://provider.invalid/v1/embeddings"
+    assert call.headers["proxy-authorization"] == "Basic " + base64.b64encode(b"ann:p@ss").decode()

@@ -22,6 +22,8 @@ class ProviderRefusedError(RequestError):
     """65535: a model provider rejected a call. The cause may be the server's configuration, not the request."""
 
     code = 65535
+    http_status = 0
+    """The status of the provider's response."""
 
 
 class BadParameterError(ElanusError):

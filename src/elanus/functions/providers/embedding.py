@@ -20,6 +20,11 @@ from elanus.functions.providers.retries import Provider
 from elanus.model.errors import RequestError
 from elanus.model.types import DataType
 
+# Tokens per request. Where a provider's models differ, this is the smallest limit.
+_OPENAI_TOKENS_MAX: Final = 300_000
+_VOYAGE_TOKENS_MAX: Final = 120_000
+_VERTEX_TOKENS_MAX: Final = 20_000
+
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingForm:
@@ -63,7 +68,8 @@ def _item_rows(body: bytes) -> list[msgspec.Raw]:
 
 def _openai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://api.openai.com/v1/embeddings")
-    return _like_openai(wanted, output, wanted.endpoint(address, 128, wanted.key("MILVUS_OPENAI_API_KEY")))
+    endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_OPENAI_API_KEY"), _OPENAI_TOKENS_MAX)
+    return _like_openai(wanted, output, endpoint)
 
 
 def _siliconflow(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
@@ -80,7 +86,8 @@ def _azure(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
         parts["resource_name"] = "MILVUS_AZURE_OPENAI_RESOURCE_NAME"
         address = wanted.address(f"https://{wanted.key_parts(parts)['resource_name']}.openai.azure.com{target}")
     key = wanted.key_parts(parts)[API_KEY]
-    return _like_openai(wanted, output, replace(wanted.endpoint(address, 128, key), headers={"api-key": key}))
+    endpoint = wanted.endpoint(address, 128, key, _OPENAI_TOKENS_MAX)
+    return _like_openai(wanted, output, replace(endpoint, headers={"api-key": key}))
 
 
 def _like_openai(wanted: Wanted, output: Output, endpoint: Endpoint) -> EmbeddingForm:
@@ -91,7 +98,7 @@ def _like_openai(wanted: Wanted, output: Output, endpoint: Endpoint) -> Embeddin
 
 def _voyageai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://api.voyageai.com/v1/embeddings")
-    endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_VOYAGEAI_API_KEY"))
+    endpoint = wanted.endpoint(address, 128, wanted.key("MILVUS_VOYAGEAI_API_KEY"), _VOYAGE_TOKENS_MAX)
     fixed = without_empty({"model": wanted.model, "output_dimension": output.dimension, "output_dtype": output.kind})
     fixed["truncation"] = wanted.params.truth("truncation")
 
@@ -143,7 +150,7 @@ class _DashscopeAnswer(msgspec.Struct):
 
 def _dashscope(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     address = wanted.address("https://dashscope.aliyuncs.com/api/v1/services/embeddings/text-embedding/text-embedding")
-    batch = 6 if wanted.model == "text-embedding-v3" else 25
+    batch = {"text-embedding-v3": 6, "text-embedding-v4": 10}.get(wanted.model, 25)
     endpoint = wanted.endpoint(address, batch, wanted.key("MILVUS_DASHSCOPE_API_KEY"))
     fixed = without_empty({"dimension": output.dimension, "output_type": "dense"})
 
@@ -256,9 +263,11 @@ def _vertexai(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     )
     address = wanted.address(own)
     parts = wanted.key_parts({"credential_json": "MILVUS_GOOGLE_APPLICATION_CREDENTIALS"})
-    batch = 1 if wanted.model.startswith("gemini-embedding") else 128
+    batch = wanted.batch_size(1 if wanted.model.startswith("gemini-embedding") else 128)
     provider = Provider(wanted.provider, address.origin)
-    endpoint = Endpoint(provider, address.url, batch, sign=google_signer(parts["credential_json"]))
+    endpoint = Endpoint(
+        provider, address.url, batch, sign=google_signer(parts["credential_json"]), tokens_max=_VERTEX_TOKENS_MAX
+    )
     tasks = _VERTEX_TASKS[wanted.params.choice("task", tuple(_VERTEX_TASKS), "DOC_RETRIEVAL")]
     parameters = without_empty({"outputDimensionality": output.dimension})
 
@@ -290,6 +299,8 @@ def _bedrock(wanted: Wanted, output: Output, clock: Clock) -> EmbeddingForm:
     sign = aws_signer(clock, key["access_key_id"], key["secret_access_key"], region, "bedrock")
     fixed = without_empty({"dimensions": output.dimension})
     fixed["normalize"] = wanted.params.truth("normalize", default=True)
+    if wanted.model.startswith(("amazon.titan-embed-text-v1", "amazon.titan-embed-g1-text")):
+        fixed = {}  # the first generation rejects every option
     return EmbeddingForm(
         Endpoint(provider, address.url, 1, sign=sign),
         lambda texts, is_query: {**fixed, "inputText": texts[0]},

@@ -21,13 +21,14 @@ _HOST_PART: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A provider's URL and authentication. `batch` is the maximum number of texts per call."""
+    """A provider's URL, authentication and limits per call: `batch` texts and `tokens_max` tokens (0: no limit)."""
 
     provider: Provider
     url: str
     batch: int
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     sign: Sign | None = field(default=None, repr=False)
+    tokens_max: int = 0
 
     def post(self, body: object) -> Post:
         """Return a request with this body."""
@@ -89,10 +90,15 @@ class Wanted:
         """Return the configured endpoint, which must be allowed, completed with the provider's path."""
         return joined(self._allowance.named_address(self.named_address), own_target)
 
-    def endpoint(self, address: Address, batch: int, key: str) -> Endpoint:
+    def batch_size(self, limit: int) -> int:
+        """Return the texts per call: the provider's `limit`, or `max_client_batch_size` if that is smaller."""
+        return min(limit, self.params.count("max_client_batch_size", limit))
+
+    def endpoint(self, address: Address, batch: int, key: str, tokens_max: int = 0) -> Endpoint:
         """Return an endpoint that sends the key as a bearer token."""
         headers = {"Authorization": f"Bearer {key}"} if key else {}
-        return Endpoint(Provider(self.provider, address.origin, (key,) if key else ()), address.url, batch, headers)
+        provider = Provider(self.provider, address.origin, (key,) if key else ())
+        return Endpoint(provider, address.url, self.batch_size(batch), headers, tokens_max=tokens_max)
 
 
 def joined(named: Address, own_target: str) -> Address:

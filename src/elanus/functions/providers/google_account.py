@@ -7,7 +7,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from elanus.functions.providers.http import Sign
+from elanus.functions.providers.http import Sign, connection_pool, proxy_for
 from elanus.model.errors import FunctionUnavailableError, RequestError
 
 _SCOPES: Final = ("https://www.googleapis.com/auth/cloud-platform",)
@@ -53,12 +53,14 @@ def _credentials(account: str) -> Any:
 
 def _refresh(credentials: Any) -> None:
     """Fetch a new access token."""
-    import urllib3
     from google.auth.exceptions import GoogleAuthError
     from google.auth.transport.urllib3 import Request
 
+    def request(url: str, **options: Any) -> Any:
+        return Request(connection_pool(proxy_for(url), timeout=_TOKEN_S_MAX))(url, **options)
+
     try:
-        credentials.refresh(Request(urllib3.PoolManager(timeout=_TOKEN_S_MAX)))
+        credentials.refresh(request)
     except GoogleAuthError as error:
         raise FunctionUnavailableError(
             f"call service failed, could not get a Google access token: {type(error).__name__}"

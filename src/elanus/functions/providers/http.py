@@ -6,10 +6,11 @@ Redirects are never followed, because they could bypass the allowlist. Proxies c
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
-from urllib.parse import urlsplit
+from urllib.parse import unquote_to_bytes, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
 import msgspec
@@ -116,16 +117,31 @@ class HttpListener:
 
     def _manager(self, url: str) -> Any:
         """Return the connection pool for the URL, using a proxy if the environment sets one."""
-        import urllib3
-
-        parts = urlsplit(url)
-        host = parts.hostname or ""
-        proxy = "" if is_loopback(host) or proxy_bypass(host) else getproxies().get(parts.scheme, "")
+        proxy = proxy_for(url)
         if proxy not in self._managers:
-            size = self._connections
-            manager = urllib3.ProxyManager(proxy, maxsize=size) if proxy else urllib3.PoolManager(maxsize=size)
-            self._managers[proxy] = manager
+            self._managers[proxy] = connection_pool(proxy, maxsize=self._connections)
         return self._managers[proxy]
+
+
+def proxy_for(url: str) -> str:
+    """Return the proxy that the environment sets for the URL, or "" for a direct connection."""
+    parts = urlsplit(url)
+    host = parts.hostname or ""
+    return "" if is_loopback(host) or proxy_bypass(host) else getproxies().get(parts.scheme, "")
+
+
+def connection_pool(proxy: str, **options: Any) -> Any:
+    """Return a urllib3 pool that connects through `proxy`, if any, with the user and password in its URL."""
+    import urllib3
+
+    if not proxy:
+        return urllib3.PoolManager(**options)
+    parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
+    headers = {}
+    if parts.username is not None:
+        pair = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+        headers["Proxy-Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
+    return urllib3.ProxyManager(f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}", proxy_headers=headers, **options)
 
 
 def _reason(error: Exception) -> str:

@@ -1,25 +1,30 @@
 """The common interface to local and remote models for embedding and reranking.
 
-Texts are sent in batches of the model's maximum size, several concurrently. Every response is validated: one finite
-vector of the field's dimension per text, or one score per text.
+Texts are sent in batches within the model's limits (`batches`), several concurrently. Every response is validated: one
+finite vector of the field's dimension per text, or one score per text.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.limits import MIB
 from elanus.base.parse_int import whole_number
 from elanus.base.runtime.interfaces import Compute, Runtime
 from elanus.base.runtime.offload import BYTE_US, run_weighed
 from elanus.functions.parameters import Parameters
 from elanus.functions.providers import embedding, rerank
 from elanus.functions.providers.allowlist import Allowance
+from elanus.functions.providers.batches import plan_batches, split_on_refusal
 from elanus.functions.providers.endpoint import Wanted
 from elanus.functions.providers.local import BATCH, EMBEDDINGS, RERANKERS, LocalModels, Task
 from elanus.functions.providers.query_cache import KeptQueries
@@ -33,15 +38,22 @@ from elanus.model.types import DataType
 LOCAL: Final = "local"
 EMBEDDING_PROVIDERS: Final = (*embedding.FORMS, LOCAL)
 RANKING_PROVIDERS: Final = (*rerank.FORMS, LOCAL)
+FINISHED_BYTES_MAX: Final = 128 * MIB
+"""The size of the cache of finished batches."""
 
 
 @dataclass(frozen=True, slots=True)
 class _ModelContext:
-    """Resources shared by models. `at_once` is the number of concurrent batches per request."""
+    """Resources shared by models. `at_once` is the number of concurrent batches per request.
+
+    `finished` holds the finished batches of requests that are running or have failed, so that a client's retry neither
+    pays for them again nor spends its rate limit on them.
+    """
 
     compute: Compute
     kept: KeptQueries
     at_once: int
+    finished: KeptQueries
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +61,7 @@ class Embedder:
     """An embedding model for one field.
 
     `identity` distinguishes it from other models in the query cache. `ask` embeds one batch of texts, given whether
-    they are queries.
+    they are queries. A batch has at most `batch` texts and about `tokens_max` tokens (0: no limit).
     """
 
     context: _ModelContext
@@ -57,6 +69,7 @@ class Embedder:
     field: FieldSchema
     batch: int
     ask: Callable[[list[str], bool], Awaitable[Vectors]]
+    tokens_max: int = 0
 
     async def embed(self, texts: pa.Array, *, are_queries: bool = False) -> Vectors:
         """Return a vector for each text, in the field's storage type. Duplicate texts are embedded once."""
@@ -65,11 +78,22 @@ class Embedder:
         words = distinct.dictionary
         vectors: Vectors = np.empty((len(words), self.field.dimension), NUMPY_DTYPES[self.field.data_type])
 
-        async def fill(number: int) -> None:
-            part = slice(number * self.batch, (number + 1) * self.batch)
-            vectors[part] = await self.ask(words[part].to_pylist(), are_queries)
+        finished, keys = self.context.finished, []
 
-        await in_turns(-(-len(words) // self.batch), self.context.at_once, fill)
+        async def fill(part: slice) -> None:
+            batch = words[part].to_pylist()
+            key = (self.identity, are_queries, hashlib.sha256(msgspec.msgpack.encode(batch)).digest())
+            found = finished.find(key)
+            if found is None:
+                found = await self.ask(batch, are_queries)
+                finished.keep(key, found, "")
+            vectors[part] = found
+            keys.append(key)
+
+        parts = plan_batches(words, self.batch, self.tokens_max)
+        await in_turns(len(parts), self.context.at_once, lambda number: split_on_refusal(fill, parts[number]))
+        for key in keys:
+            finished.discard(key)
         if len(words) == len(texts):
             return vectors
         places, size = np.asarray(distinct.indices), vectors[:1].nbytes * len(texts)
@@ -107,11 +131,14 @@ class RerankModel:
             parts += [(query, slice(at, min(at + self.batch, end))) for at in range(begin, end, self.batch)]
             begin = end
 
-        async def fill(number: int) -> None:
-            query, part = parts[number]
+        async def fill(query: str, part: slice) -> None:
             scores[part] = await self.ask(query, texts[part].to_pylist())
 
-        await in_turns(len(parts), self.context.at_once, fill)
+        async def score(number: int) -> None:
+            query, part = parts[number]
+            await split_on_refusal(partial(fill, query), part)
+
+        await in_turns(len(parts), self.context.at_once, score)
         return scores
 
 
@@ -126,7 +153,9 @@ class Models:
         self._calls = ProviderCalls(runtime, within_s, calls_max)
         self._local = LocalModels(runtime)
         # One request gets half of the call slots, so that a large insert does not block searches.
-        self._there = _ModelContext(runtime.compute, KeptQueries(), max(1, calls_max // 2))
+        self._there = _ModelContext(
+            runtime.compute, KeptQueries(), max(1, calls_max // 2), KeptQueries(FINISHED_BYTES_MAX)
+        )
         self._here = replace(self._there, at_once=1)
 
     def embedder(self, params: Mapping[str, str], field: FieldSchema) -> Embedder:
@@ -149,7 +178,7 @@ class Models:
                 endpoint.provider, post, lambda answer: as_vectors(form.rows(answer), len(texts), field)
             )
 
-        return Embedder(self._there, identity, field, endpoint.batch, ask)
+        return Embedder(self._there, identity, field, endpoint.batch, ask, endpoint.tokens_max)
 
     def _embed_here(
         self, params: Mapping[str, str], field: FieldSchema

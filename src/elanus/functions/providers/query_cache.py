@@ -18,7 +18,7 @@ _OVERHEAD_BYTES: Final = 400
 
 
 class KeptQueries:
-    """LRU cache of query vectors, bounded in bytes."""
+    """LRU cache of vectors, bounded in bytes."""
 
     def __init__(self, bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
@@ -41,3 +41,8 @@ class KeptQueries:
         self._bytes += size
         while self._bytes > self._bytes_max:
             self._bytes -= self._kept.popitem(last=False)[1][1]
+
+    def discard(self, key: Hashable) -> None:
+        """Remove a key if it is cached."""
+        if key in self._kept:
+            self._bytes -= self._kept.pop(key)[1]

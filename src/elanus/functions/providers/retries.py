@@ -1,12 +1,13 @@
 """Provider calls with retries, rate limit handling, and errors that say whether the caller should retry.
 
 All calls are idempotent. Each origin has its own queue, so a provider that hangs delays only its own callers. A 429
-with Retry-After pauses the whole queue.
+with a retry delay, in the Retry-After header or in the body, pauses the whole queue.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
@@ -39,6 +40,7 @@ _ANSWERS: Final = METRICS.counter(
     ("provider", "status"),
 )
 _REFUSED_KEY: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+_RETRY_DELAY: Final = re.compile(r'"retryDelay"\s*:\s*"(\d+(?:\.\d+)?)s"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,9 +114,13 @@ class ProviderCalls:
             if answer.status == HTTPStatus.OK:
                 return answer.value  # type: ignore[return-value]  # `read` has made it
             if not may_pass(answer.status):
-                raise ProviderRefusedError(failure(provider, answer))
+                refusal = ProviderRefusedError(failure(provider, answer))
+                refusal.http_status = answer.status
+                raise refusal
             pause_s = backoff.next_s()
             asked_s = seconds_until(answer.retry_after, clock.now_ms())
+            if asked_s is None:
+                asked_s = _retry_delay_in(answer.text)
             if asked_s is None:
                 tries += 1
             else:
@@ -141,6 +147,12 @@ def seconds_until(retry_after: str, now_ms: int) -> float | None:
         return max(0.0, parsedate_to_datetime(retry_after).timestamp() - now_ms / 1000)
     except ValueError:
         return None
+
+
+def _retry_delay_in(body: str) -> float | None:
+    """Return the seconds of the `google.rpc.RetryInfo` in an error body, or None if there is none."""
+    found = _RETRY_DELAY.search(body)
+    return float(found[1]) if found else None
 
 
 def failure(provider: Provider, answer: HttpAnswer[Any]) -> str:

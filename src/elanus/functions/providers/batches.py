@@ -1,0 +1,50 @@
+"""Divides texts into batches within a provider's limits on texts and tokens per request.
+
+Token counts are estimated, since each model has its own tokenizer. If a provider refuses a batch anyway, it is halved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from elanus.model.errors import ProviderRefusedError
+
+BYTES_PER_TOKEN: Final = 3
+"""English has about four bytes of UTF-8 per token; source code and Chinese have about three."""
+_MAY_BE_TOO_LARGE: Final = (400, 413, 422)
+"""The statuses with which providers refuse an oversized request. Their messages have nothing in common."""
+
+
+def plan_batches(texts: pa.Array, texts_max: int, tokens_max: int) -> list[slice]:
+    """Return consecutive batches. A text that exceeds `tokens_max` (0: no limit) gets a batch of its own."""
+    offsets = np.concatenate(([0], np.cumsum(pc.binary_length(texts).to_numpy())))
+    batches, start = [], 0
+    while start < len(texts):
+        stop = min(start + texts_max, len(texts))
+        if tokens_max:
+            fitting = int(np.searchsorted(offsets, offsets[start] + tokens_max * BYTES_PER_TOKEN, "right")) - 1
+            stop = min(stop, max(fitting, start + 1))
+        batches.append(slice(start, stop))
+        start = stop
+    return batches
+
+
+async def split_on_refusal(send: Callable[[slice], Awaitable[None]], batch: slice) -> None:
+    """Send a batch, or its halves if the provider refuses it. Raises ProviderRefusedError if it refuses a single text.
+
+    The halves are sent one after the other, so a refusal with another cause costs one call per halving.
+    """
+    try:
+        await send(batch)
+        return
+    except ProviderRefusedError as refusal:
+        if batch.stop - batch.start == 1 or refusal.http_status not in _MAY_BE_TOO_LARGE:
+            raise
+    middle = (batch.start + batch.stop) // 2
+    await split_on_refusal(send, slice(batch.start, middle))
+    await split_on_refusal(send, slice(middle, batch.stop))

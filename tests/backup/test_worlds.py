@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from elanus.app.admin.backup import Backup, backups_in, keep_newest, verify
-from elanus.meta.backup_manifest import BACKUPS_PREFIX
+from elanus.meta.backup_manifest import BACKUP_ENDING
 from elanus.model.channel import pchannel_of
 from elanus.model.requests import CollectionRequest, ListCollectionsRequest
 from elanus.model.types import DataType
@@ -64,7 +64,7 @@ class Tidied(MemoryObjectStore):
     """A place from which somebody deletes old backups, and files without one, right before the next is complete."""
 
     async def put(self, key: str, data: Content) -> None:
-        if key.startswith(BACKUPS_PREFIX):
+        if key.endswith(BACKUP_ENDING):
             await keep_newest(self, 1)
         await super().put(key, data)
 

@@ -3,15 +3,21 @@
 A backup location is an object store:
 
     backup/<time>-<token>.moment    the backup manifest (`meta.backup_manifest`), written last to commit the backup
+    backup/<name>-<n>.pruning       a marker that exists while `--keep` deletes old backups
     collection/…                    the files that it references, under their original keys
 
 Keys are never reused, so an existing file is complete and is shared by every backup that references it. Each backup is
 incremental, copying only new files, yet can be restored on its own.
+
+Pruning deletes the files that no manifest references, which include those of a backup in progress. So a pruner writes
+its marker before it reads the manifests, and a backup writes its manifest before it looks for markers. Either the
+pruner sees the manifest and spares the files, or the backup sees the marker, waits, and copies what was deleted.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
@@ -20,7 +26,7 @@ from functools import partial
 from typing import Final
 
 from elanus.app.admin.store_migration import Say, is_whole
-from elanus.base.errors import Action, CorruptedError, ElanusError
+from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.runtime.bounded_gather import side_by_side
 from elanus.base.runtime.interfaces import Runtime
@@ -38,11 +44,16 @@ from elanus.model.timestamp import physical_ms
 from elanus.nodes.protocols.backup import PIECE_BYTES_MAX, Backups, PieceRequest
 from elanus.objects import paths
 from elanus.objects.checksums import checksum
-from elanus.objects.store import ObjectStore
+from elanus.objects.store import ObjectNotFoundError, ObjectStore
 
 LARGE_BYTES: Final = 64 * MIB
 """Only one file above this size is held in memory at a time."""
 TOLD_EVERY_BYTES: Final = 256 * MIB
+PRUNING_ENDING: Final = ".pruning"
+MARKER_STALE_S: Final = 60.0
+"""A marker that is not replaced within this time belongs to a process that has died."""
+DELETES_PER_MARKER: Final = 64
+_MARKER_POLL_S: Final = 0.5
 
 
 class BackupError(ElanusError):
@@ -85,6 +96,7 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
         files = moment.files
 
         async def missing() -> list[FileRef]:
+            await _wait_for_pruning(runtime, target, say)
             there = set(await target.list(paths.COLLECTIONS_PREFIX))
             return [files[key] for key in sorted(files) if key not in there]
 
@@ -101,6 +113,20 @@ async def back_up(runtime: Runtime, server: Backups, target: ObjectStore, say: S
             await server.end_moment(taken.moment_id)
     whole = sum(file.size_bytes for file in files.values())
     return BackupReport(Backup(name, moment), whole, len(new), size)
+
+
+async def _wait_for_pruning(runtime: Runtime, target: ObjectStore, say: Say) -> None:
+    """Wait until no other process is pruning, and delete stale markers. The machines' clocks need not agree."""
+    first_seen_s: dict[str, float] = {}
+    while markers := [key for key in await target.list(BACKUPS_PREFIX) if key.endswith(PRUNING_ENDING)]:
+        if not first_seen_s:
+            say("waiting for another `elanus backup --keep` that is deleting old backups here")
+        now_s = runtime.clock.monotonic_s()
+        first_seen_s = {key: first_seen_s.get(key, now_s) for key in markers}
+        for key, since_s in first_seen_s.items():
+            if now_s - since_s >= MARKER_STALE_S:
+                await target.delete(key)
+        await runtime.clock.sleep(_MARKER_POLL_S)
 
 
 class _Download:
@@ -142,7 +168,11 @@ class _Download:
 async def backups_in(source: ObjectStore) -> list[Backup]:
     """Return all complete backups, oldest first. Raises CorruptedError or NewerFormatError for an unreadable one."""
     keys = [key for key in await source.list(BACKUPS_PREFIX) if key.endswith(BACKUP_ENDING)]
-    return [Backup(parse_backup_key(key), decode_moment(await source.get(key), key)) for key in keys]
+    backups = []
+    for key in keys:
+        with suppress(ObjectNotFoundError):  # pruned since it was listed
+            backups.append(Backup(parse_backup_key(key), decode_moment(await source.get(key), key)))
+    return backups
 
 
 async def backup_in(source: ObjectStore, name: str) -> Backup:
@@ -165,14 +195,29 @@ async def verify(runtime: Runtime, source: ObjectStore, backup: Backup) -> list[
     return sorted(damaged)
 
 
-async def keep_newest(target: ObjectStore, count: int) -> int:
-    """Delete all but the newest `count` backups, and the files that those do not use. Return the number deleted."""
+async def keep_newest(target: ObjectStore, count: int, owner: str = "keep") -> int:
+    """Delete all but the newest `count` backups, and the files that those do not use. Return the number deleted.
+
+    `owner` distinguishes the markers of concurrent processes. Raises StorageError if this one stalled for so long that
+    another deleted its marker.
+    """
+    markers = (f"{BACKUPS_PREFIX}{owner}-{number}{PRUNING_ENDING}" for number in itertools.count())
     there = await target.list(paths.COLLECTIONS_PREFIX)  # first, as another backup may complete meanwhile
-    backups = await backups_in(target)
-    kept = backups[-count:]
-    for backup in backups[: len(backups) - len(kept)]:
-        await target.delete(backup_key(backup.name))
-    named = {key for backup in kept for key in backup.moment.files}
-    unnamed = [key for key in there if key not in named]
-    await side_by_side([partial(target.delete, key) for key in unnamed])
+    await target.put(marker := next(markers), b"pruning")
+    try:
+        backups = await backups_in(target)
+        kept = backups[-count:]
+        for backup in backups[: len(backups) - len(kept)]:
+            await target.delete(backup_key(backup.name))
+        named = {key for backup in kept for key in backup.moment.files}
+        unnamed = [key for key in there if key not in named]
+        for start in range(0, len(unnamed), DELETES_PER_MARKER):
+            previous, marker = marker, next(markers)
+            await target.put(marker, b"pruning")
+            if await target.stat(previous) is None:
+                raise StorageError("deleting old backups stalled and was stopped; the next `--keep` finishes it")
+            await target.delete(previous)
+            await side_by_side([partial(target.delete, key) for key in unnamed[start : start + DELETES_PER_MARKER]])
+    finally:
+        await target.delete(marker)
     return len(backups) - len(kept)

@@ -38,7 +38,7 @@ def make_backup(given: argparse.Namespace) -> None:
             made = await back_up(runtime, server, target, _say)
         finally:
             server.close()
-        gone = 0 if given.keep is None else await keep_newest(target, given.keep)
+        gone = 0 if given.keep is None else await keep_newest(target, given.keep, made.backup.name)
         forgotten = f"; {gone} older ones deleted" if gone else ""
         return (
             f"backup {made.backup.name} of {made.backup.time}: {len(made.backup.moment.collections)} collections, "

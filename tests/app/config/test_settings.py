@@ -86,3 +86,18 @@ def test_every_setting_has_a_description() -> None:
         assert len(setting.description) > 20, setting.name
         assert setting.variable.startswith("ELANUS_")
         assert settings.explain(setting.name)
+
+
+@pytest.mark.parametrize("service", ["ELANUS", "ELANUS_ETCD", "ELANUS_SERVER"])
+def test_service_links_of_kubernetes_are_not_settings(service: str) -> None:
+    links = {
+        "SERVICE_HOST": "10.0.0.1",
+        "SERVICE_PORT": "80",
+        "SERVICE_PORT_GRPC_TLS": "80",
+        "PORT": "tcp://10.0.0.1:80",
+        "PORT_80_TCP": "tcp://10.0.0.1:80",
+        "PORT_80_TCP_PROTO": "tcp",
+        "PORT_80_TCP_PORT": "80",
+        "PORT_80_TCP_ADDR": "10.0.0.1",
+    }
+    assert settings.load(environment={f"{service}_{name}": value for name, value in links.items()}) == Settings()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import difflib
 import inspect
+import re
 import tomllib
 from collections.abc import Mapping
 from functools import cache
@@ -36,6 +37,13 @@ TOKEN_VARIABLE = "ELANUS_TOKEN"
 # Variables that are not settings: the embedded servers' socket directory, the config file, and a password and a token,
 # which must never be displayed.
 RESERVED_VARIABLES = frozenset({"ELANUS_RUNTIME_DIR", "ELANUS_CONFIG", ROOT_PASSWORD_VARIABLE, TOKEN_VARIABLE})
+
+# The variables that Kubernetes sets for each Service whose name starts with "elanus". The value distinguishes
+# ELANUS_SERVER_PORT=tcp://10.0.0.1:19530, from a Service "elanus-server", from the setting.
+_SERVICE_LINK = re.compile(
+    r"\w+_(SERVICE_HOST=.*|SERVICE_PORT(_\w+)?=\d+|PORT=(tcp|udp|sctp)://.*"
+    r"|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*)"
+)
 
 # The OS limit is 107 bytes; the rest is reserved for suffixes.
 UNIX_PATH_BYTES_MAX = 100
@@ -533,6 +541,8 @@ def _from_environment(environment: Mapping[str, str]) -> dict[str, str]:
     values: dict[str, str] = {}
     for variable in sorted(environment):
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in RESERVED_VARIABLES:
+            continue
+        if _SERVICE_LINK.fullmatch(f"{variable}={environment[variable]}"):
             continue
         if variable not in names:
             near = _nearest(variable.removeprefix(ENVIRONMENT_PREFIX).lower().replace("_", ".", 1))

@@ -21,6 +21,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.sorted_search import search_sorted
 from elanus.expr.binding.bound_tree import (
     Always,
     And,
@@ -93,8 +94,7 @@ class _Bounds:
             return self.may(">=", texts[0].as_py()) & self.may("<=", texts[-1].as_py())
         texts = pc.utf8_slice_codeunits(texts, 0, RANGE_CHARACTERS_MAX)
         lowest, highest = (pa.array(ends, pa.large_string()) for ends in (self.lowest, self.highest))
-        first = pc.search_sorted(texts, lowest, side="left").to_numpy()
-        return np.asarray(first < pc.search_sorted(texts, highest, side="right").to_numpy())
+        return search_sorted(texts, lowest) < search_sorted(texts, highest, "right")
 
     def may_begin_with(self, text: str) -> Mask:
         """Return the segments in which a string within the bounds may have this prefix."""

@@ -18,6 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeated
+from elanus.base.sorted_search import search_sorted
 from elanus.model.columns import Rows, Values
 
 _SHORT_ROWS: Final = 256
@@ -74,8 +75,8 @@ def find_rows(sorted_keys: Values, probes: Values) -> tuple[Rows, Rows]:
         left = sorted_keys.searchsorted(probes, side="left")
         right = sorted_keys.searchsorted(probes, side="right")
     else:
-        left = np.asarray(pc.search_sorted(sorted_keys, probes, side="left")).astype(np.int64)
-        right = np.asarray(pc.search_sorted(sorted_keys, probes, side="right")).astype(np.int64)
+        left = search_sorted(sorted_keys, probes)
+        right = search_sorted(sorted_keys, probes, "right")
     counts = right - left
     most = int(counts.max(initial=0))
     if most == 0:

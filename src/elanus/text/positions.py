@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeated, stable_order
+from elanus.base.sorted_search import search_sorted
 from elanus.model.columns import Mask, Rows
 from elanus.text.tokens import Tokens, numbered
 
@@ -89,7 +90,7 @@ class Occurrences:
     def spans(self, wanted: Sequence[str]) -> list[slice]:
         """Return each term's slice of `texts` and `positions`, which is empty if the term does not occur."""
         found = []
-        places = pc.search_sorted(self.terms, pa.array(wanted, self.terms.type)).to_pylist() if wanted else []
+        places = search_sorted(self.terms, pa.array(wanted, self.terms.type)).tolist() if wanted else []
         for term, place in zip(wanted, places, strict=True):
             is_known = place < len(self.terms) and self.terms[place].as_py() == term
             found.append(slice(int(self.starts[place]), int(self.starts[place + 1])) if is_known else slice(0, 0))

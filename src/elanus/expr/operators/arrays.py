@@ -10,6 +10,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.sorted_search import search_sorted
 from elanus.expr.binding.constant_folding import COMPARISONS
 from elanus.model import elements
 from elanus.model.columns import Mask, Rows, Values
@@ -45,7 +46,7 @@ def _first(values: Values, value: Any, *, after: bool) -> int:
     """Return the index of the first entry >= `value` (> if `after`). `value` may be outside the dtype's range."""
     side: Literal["left", "right"] = "right" if after else "left"
     if not isinstance(values, np.ndarray):
-        return int(pc.search_sorted(values, pa.scalar(value, values.type), side=side).as_py())
+        return int(search_sorted(values, pa.array([value], values.type), side)[0])
     if values.dtype.kind in "iu":
         limits = np.iinfo(values.dtype)
         if value > limits.max:

@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from elanus.base.chunked_numpy import repeated
+from elanus.base.sorted_search import search_sorted
 from elanus.expr.operators.arrays import compare_values, sorted_span, take_values
 from elanus.expr.operators.sets import BoolSet, NumberSet, StringSet, ValueSet
 from elanus.index.scalars.contract import Places
@@ -68,8 +69,8 @@ def with_prefix(keys: pa.Array, prefix: str) -> range:
     """Return the strings with this prefix. UTF-8 has no byte 0xFF, so they all sort below prefix + 0xFF."""
     start, _ = sorted_span(keys, ">=", prefix)
     beyond = pa.array([prefix.encode() + b"\xff"], pa.large_binary())
-    stop = pc.search_sorted(keys.cast(pa.large_binary()), beyond, side="left")
-    return range(start, int(stop[0].as_py()))
+    stop = search_sorted(keys.cast(pa.large_binary()), beyond)
+    return range(start, int(stop[0]))
 
 
 def members(keys: Values, wanted: ValueSet) -> Places:
@@ -94,7 +95,7 @@ def _found(keys: Values, wanted: Values) -> Places:
     if isinstance(keys, np.ndarray):
         places = np.searchsorted(keys, wanted).astype(np.int64)
     else:
-        places = np.asarray(pc.search_sorted(keys, wanted, side="left")).astype(np.int64)
+        places = search_sorted(keys, wanted)
     inside = np.flatnonzero(places < len(keys))
     places, wanted = places[inside], take_values(wanted, inside)
     found: Rows = places[compare_values(take_values(keys, places), "==", wanted)]

@@ -1,0 +1,26 @@
+"""Binary search in Arrow arrays, with pyarrow's kernel and with the fallback."""
+
+from __future__ import annotations
+
+import bisect
+import random
+
+import pyarrow as pa
+import pytest
+
+from elanus.base import sorted_search
+
+
+@pytest.mark.parametrize("has_kernel", sorted({False, sorted_search._HAS_KERNEL}))
+@pytest.mark.parametrize("size", [0, 1, 2, 7, 64, 300])
+@pytest.mark.parametrize("count", [0, 3, 50])
+def test_agrees_with_bisect(monkeypatch: pytest.MonkeyPatch, has_kernel: bool, size: int, count: int) -> None:
+    monkeypatch.setattr(sorted_search, "_HAS_KERNEL", has_kernel)
+    chance = random.Random(size)
+    texts = ["".join(chance.choices("aé\uffff😀", k=chance.randrange(4))) for _ in range(size + count)]
+    values, needles = sorted(texts[:size]), texts[size:]
+    for kind in (pa.large_string(), pa.large_binary()):
+        arrays = pa.array(values, kind), pa.array(needles, kind)
+        assert sorted_search.search_sorted(*arrays).tolist() == [bisect.bisect_left(values, one) for one in needles]
+        after = [bisect.bisect_right(values, one) for one in needles]
+        assert sorted_search.search_sorted(*arrays, "right").tolist() == after

@@ -42,7 +42,7 @@ async def fill(world: World) -> tuple[Client, Client]:
     await client.delete_ids([0])
     await client.flush()
     await other.insert(rows([1]))
-    await world.settle()
+    await world.sleep(10)
     return client, other
 
 

@@ -144,3 +144,18 @@ def test_torn_last_batch_is_kept_and_reported_until_seen(template: Template, tmp
     assert [one["path"] for one in problems(capsys, folder)] == [str(copy)]
     assert run_command(capsys, "repair", folder, "--yes")[0] == 0
     assert serve(folder, look) == []
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("damage", ["flipped", "removed"])
+def test_metadata_is_not_rebuilt_from_a_damaged_wal(
+    template: Template, tmp_path: Path, capsys: Capture, damage: str
+) -> None:
+    folder = template.copy(tmp_path)
+    damage_file(template, folder, "metadata", "truncated")
+    if damage == "removed":
+        shutil.rmtree(folder / "wal")
+    else:
+        damage_file(template, folder, "wal", damage)
+    assert run_command(capsys, "repair", folder, "--yes", "--allow-data-loss")[0] == 1
+    assert not (folder / "repaired").exists()

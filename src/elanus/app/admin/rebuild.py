@@ -98,7 +98,7 @@ async def rebuild_meta(
 ) -> Rebuilt:
     """Rebuild `meta` from the object store and the WAL. `log_url` is checked against the checkpoint."""
     await _check_lost(meta)
-    name, values = await _newest_snapshot(objects)
+    name, values = await newest_snapshot(objects)
     say(f"catalog as of {name}")
     old = Cluster(cluster_id="") if CLUSTER not in values else decode(Cluster, values[CLUSTER], name)
     draft = Draft({key: value for key, value in values.items() if key not in (CLUSTER, ELECTION)}, name)
@@ -126,7 +126,7 @@ async def _check_lost(meta: MetaStore) -> None:
         raise TransferError("the metadata store is complete: there is nothing to rebuild")
 
 
-async def _newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]:
+async def newest_snapshot(objects: ObjectStore) -> tuple[str, dict[str, bytes]]:
     """Return the name and contents of the newest readable checkpoint."""
     damaged = ""
     for name in sorted(await objects.list(paths.CATALOG_PREFIX), reverse=True):

@@ -13,32 +13,36 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from elanus.app.admin.catalog_replay import Draft
 from elanus.app.admin.check import Problem, ProblemKind, StoppedStore
-from elanus.app.admin.rebuild import rebuild_meta
+from elanus.app.admin.rebuild import newest_snapshot, rebuild_meta
 from elanus.app.admin.repair_shard import plan_shard
 from elanus.app.admin.repair_steps import Step, Workspace
 from elanus.app.server.data_directory import META_NAME
+from elanus.base.errors import CorruptedError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.meta import catalog
 from elanus.meta.integrity import file_fault
-from elanus.meta.records import CLUSTER, Cluster
+from elanus.meta.records import CLUSTER, Cluster, ReplayFrom, replay_key
 from elanus.meta.store import MetaStore
+from elanus.model.channel import pchannel_of
 from elanus.model.segment import FileRef
 from elanus.objects import paths
 from elanus.objects.checksums import read_verified
 from elanus.objects.store import ObjectStore
 from elanus.wal.local.log import FileLog
+from elanus.wal.local.recovery import ChainReader
 from elanus.wal.local.salvage import ChannelFiles, Salvage
 from elanus.wal.log import Extent, SharedLog
 
+_LAST_RESORT = "restore a backup into a new directory"
 _OF_SHARDS = (ProblemKind.DATA, ProblemKind.MANIFEST, ProblemKind.INDEX, ProblemKind.REDUNDANT_MANIFEST)
 
 
 async def plan_repair(store: StoppedStore, problems: Sequence[Problem], backups: Sequence[ObjectStore]) -> list[Step]:
     """Return the steps for the problems that can be repaired, in the order in which they are to run."""
     if store.meta is None or any(problem.kind is ProblemKind.METADATA for problem in problems):
-        what = "rebuild meta.db from the newest catalog checkpoint, the WAL and the manifests"
-        return [Step(what, _rebuild_metadata)] if store.folder else []
+        return [await _plan_rebuild(store)] if store.folder else []
     steps: list[Step] = []
     by_shard: dict[str, list[Problem]] = {}
     for problem in problems:
@@ -49,6 +53,37 @@ async def plan_repair(store: StoppedStore, problems: Sequence[Problem], backups:
         elif (step := await _plan_other(store, store.meta, problem)) is not None:
             steps.append(step)
     return steps + [await plan_shard(store, store.meta, found) for found in by_shard.values()]
+
+
+async def _plan_rebuild(store: StoppedStore) -> Step:
+    """Plan a new `meta.db`. Raises CorruptedError if what it is made from is damaged too."""
+    checkpoints = await store.objects.list(paths.CATALOG_PREFIX)
+    key, values = await newest_snapshot(store.objects)
+    draft = Draft(values, key)
+    keys = await store.objects.list(paths.COLLECTIONS_PREFIX)
+    for pchannel in draft.pchannels():
+        channel = ChannelFiles(store.runtime.files, f"{store.folder}/wal", pchannel)
+        term, begins = await store.runtime.compute.run_io(channel.extent)
+        if term < max([1, *(_owner_term(one) for one in keys if pchannel_of(paths.shard_of(one) or "") == pchannel)]):
+            raise CorruptedError(
+                f"{channel.directory} has lost files too, so meta.db cannot be rebuilt; {_LAST_RESORT}"
+            )
+        known = draft.get(ReplayFrom, replay_key(pchannel))
+        reader = ChainReader(store.runtime.files, channel.directory, pchannel)
+        try:
+            await store.runtime.compute.run_io(
+                reader.recover, term + 1, max(begins, known.position if known else begins)
+            )
+        except CorruptedError as error:
+            raise CorruptedError(f"{error.message}, so meta.db cannot be rebuilt; {_LAST_RESORT}") from error
+    loss = "" if key == checkpoints[-1] else "any DDL operation that only the newer, damaged checkpoints know of"
+    return Step(f"rebuild meta.db from {key}, the WAL and the manifests", _rebuild_metadata, loss)
+
+
+def _owner_term(key: str) -> int:
+    """Return the term of the channel owner that wrote an object; 0 if no owner did."""
+    right = paths.right_of(paths.token_of(key) or "")
+    return right.number if right is not None and right.committer is paths.Committer.OWNER else 0
 
 
 async def _plan_restore(runtime: Runtime, file: FileRef | None, backups: Sequence[ObjectStore]) -> Step | None:

@@ -4,8 +4,8 @@ A file that was cut short, removed or replaced by an older copy can be valid in 
 `wal/marks.json` how far the metadata store and each WAL have come, after each start and each clean stop, and refuses a
 store that is behind its marks. The marks are a lower bound only: they are not synced, and a store without them opens.
 
-A last WAL batch of full length that fails its checksum is copied to `torn/` before recovery drops it. It is reported
-for as long as the copy is there.
+If the last WAL batch has its full length but fails its checksum, its file is kept in `torn/` before recovery drops the
+batch. It is reported for as long as that file is there.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Final
 
 import msgspec
 
-from elanus.base.errors import CorruptedError, DiskFullError, StorageError
+from elanus.base.errors import CorruptedError, DiskFullError, NoHardLinksError, StorageError
 from elanus.base.runtime.interfaces import Files
 from elanus.meta.catalog import stored
 from elanus.meta.records import CLUSTER, PCHANNELS, Cluster, Pchannel, owner_key
 from elanus.meta.store import Snapshot
 from elanus.model.health import Condition, ConditionKind
 from elanus.wal.local.format import FileName
-from elanus.wal.local.salvage import ChannelFiles
+from elanus.wal.local.salvage import ChannelFiles, TornBatch
 
 TORN_DIRECTORY: Final = "torn"
 TORN_REASON: Final = (
@@ -80,16 +80,25 @@ class StoreMarks:
         return ""
 
     def check(self) -> None:
-        """Keep a copy of each torn last batch. Raises CorruptedError if the store is behind its marks."""
+        """Keep each torn last batch. Raises CorruptedError if the store is behind its marks."""
         if reason := self.outdated_metadata() or next(filter(None, map(self.lost_end, self.channels)), ""):
             raise CorruptedError(reason)
         for channel in self.channels:
             torn = channel.torn_batch()
             if torn is not None:
-                directory = f"{self._folder}/{TORN_DIRECTORY}"
-                self._files.make_directory(directory)
-                self._write(f"{directory}/{channel.pchannel}-{torn.file}-{torn.offset}", torn.data, syncs=True)
-                self._files.sync_directory(directory)
+                self._keep(channel, torn)
+
+    def _keep(self, channel: ChannelFiles, torn: TornBatch) -> None:
+        """Keep the batch's WAL file. A second name takes no space, so this works on a full disk."""
+        directory = f"{self._folder}/{TORN_DIRECTORY}"
+        source, target = channel.path(torn.file), f"{directory}/{channel.pchannel}-{torn.file}-at-{torn.offset}"
+        self._files.make_directory(directory)
+        try:
+            with suppress(FileExistsError):
+                self._files.link(source, target)
+        except NoHardLinksError:
+            self._write(target, self._files.read(source), syncs=True)
+        self._files.sync_directory(directory)
 
     def record(self, *, is_synced: bool) -> None:
         """Note how far the store has come. `is_synced`: the WAL files are closed, and durable at their full size."""
@@ -122,6 +131,6 @@ def torn_batches(files: Files, folder: str) -> list[str]:
 def torn_conditions(files: Files, folder: str) -> list[Condition]:
     """Return a condition for each torn batch that no operator has removed yet."""
     return [
-        Condition(ConditionKind.TORN_WRITE, f"{TORN_REASON}; then delete its copy, {path}")
+        Condition(ConditionKind.TORN_WRITE, f"{TORN_REASON}; then delete {path}")
         for path in torn_batches(files, folder)
     ]

@@ -421,12 +421,15 @@ class StreamingNode:
         found = self.backpressure.shortage()
         return "" if found is None else found.message
 
+    def shards(self) -> list[Shard]:
+        """Return the shards that this node owns or follows, except dropped ones."""
+        return [one for owned in self._channels.values() for one in owned.channel.shards.values() if not one.dropped]
+
     async def conditions(self) -> tuple[Condition, ...]:
         found = [
-            Condition(ConditionKind.QUARANTINED, f"shard {vchannel}: {shard.quarantine}", shard.manifest.collection_id)
-            for owned in self._channels.values()
-            for vchannel, shard in owned.channel.shards.items()
-            if shard.quarantine and not shard.dropped
+            Condition(ConditionKind.QUARANTINED, f"shard {one.vchannel}: {one.quarantine}", one.manifest.collection_id)
+            for one in self.shards()
+            if one.quarantine
         ]
         found += self.host_conditions()
         shortage = await self.shortage()

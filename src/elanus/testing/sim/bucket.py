@@ -19,7 +19,7 @@ from typing import Final
 
 from elanus.base.errors import StorageError
 from elanus.objects.memory import MemoryObjectStore
-from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, buffers
+from elanus.objects.store import Content, ObjectExistsError, ObjectInfo, ObjectNotFoundError, buffers
 from elanus.testing.history import ObjectHistory
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.loop import current_life, nap
@@ -64,6 +64,8 @@ class Bucket:
         self._loop = asyncio.get_running_loop()
         self._changes: deque[tuple[float, str, bool]] = deque(maxlen=_CHANGES_KEPT_MAX)
         self._contents: dict[str, bytes] = {}
+        self.damaged: dict[str, str] = {}
+        """The objects that clients now find `flipped`, `truncated` or `missing`."""
         self.seen_deletes: list[Callable[[str, str], None]] = []
         """Callbacks for each deletion, called with the key and the host's name."""
         self._faults: dict[str, BucketFaults] = {}
@@ -95,6 +97,10 @@ class Bucket:
             self._changes.append((self._loop.time(), key, False))
             for tell in self.seen_deletes:
                 tell(key, by)
+
+    def stored_keys(self) -> list[str]:
+        """Return all keys, bypassing latency and faults."""
+        return sorted(self._contents)
 
     def look(self, key: str) -> bytes | None:
         """Return an object's content or None, bypassing latency and faults."""
@@ -160,11 +166,24 @@ class BucketClient:
 
     async def get(self, key: str) -> bytes:
         await self._ask(key)
-        return await self._bucket.store.get(key)
+        return self._as_damaged(key, await self._bucket.store.get(key))
 
     async def get_range(self, key: str, offset: int, length: int) -> bytes:
         await self._ask(key)
+        if key in self._bucket.damaged:
+            return self._as_damaged(key, await self._bucket.store.get(key))[offset : offset + length]
         return await self._bucket.store.get_range(key, offset, length)
+
+    def _as_damaged(self, key: str, data: bytes) -> bytes:
+        damage, middle = self._bucket.damaged.get(key), len(data) // 2
+        if damage is None:
+            return data
+        self._bucket.trace.strike("damage", self._host.role, self._host.name, f"{key} {damage}")
+        if damage == "missing":
+            raise ObjectNotFoundError(f"object {key} not found")
+        return (
+            data[:middle] if damage == "truncated" else data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
+        )
 
     async def list(self, prefix: str) -> list[str]:
         await self._ask(prefix)

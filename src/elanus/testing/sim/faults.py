@@ -11,12 +11,13 @@ import asyncio
 import contextvars
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
 import msgspec
 
 from elanus.testing.sim.broker import SimBroker
 from elanus.testing.sim.bucket import Bucket
+from elanus.testing.sim.damage import Cluster, Saboteur
 from elanus.testing.sim.etcd import MetaServer
 from elanus.testing.sim.hosts import Host
 from elanus.testing.sim.network import Network
@@ -31,6 +32,8 @@ META: Final = (
 BROKER: Final = ("broker_copies", "broker_losses", "broker_away")
 DISK: Final = ("disk_full", "write_error", "sync_error")
 PROCESS: Final = ("pause", "crash", "power_cut", "clock_step")
+CONTAINED: Final = ("damage", "apply_error")
+"""See `damage.py`. Only for clusters."""
 
 CLOCK_STEP_MS_MAX: Final = 20_000
 LONG_PAUSE_S: Final = 25.0
@@ -113,6 +116,7 @@ class Injector:
         self._machines = machines
         self._chance = chance
         self._healed = False
+        self._saboteur: Saboteur | None = None
 
     def begin(self, faults: Sequence[Fault]) -> None:
         """Schedule all faults relative to now."""
@@ -141,6 +145,9 @@ class Injector:
             return self._meta(fault, host)
         if fault.kind in DISK:
             return _set(host.disk_faults, fault.kind.removeprefix("disk_"), fault.strength)
+        if fault.kind in CONTAINED:
+            saboteur = self._saboteur = self._saboteur or Saboteur(cast("Cluster", self._machines), self._chance)
+            return saboteur.damage_files(fault.strength) if fault.kind == "damage" else saboteur.fail_next_write(host)
         return self._process(fault, host)
 
     def _network(self, fault: Fault, host: Host) -> Callable[[], None]:

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from elanus.testing.sim.faults import BROKER, DISK, META, NETWORK, OBJECTS, PROCESS, Fault, draw
+from elanus.testing.sim.faults import BROKER, CONTAINED, DISK, META, NETWORK, OBJECTS, PROCESS, Fault, draw
 from elanus.testing.sim.workload import Load
 
 LASTS_S: Final = 8.0
@@ -135,6 +135,19 @@ def on_broker(plan: Plan, chance: random.Random) -> Plan:
     return msgspec.structs.replace(plan, log_on_broker=True, faults=faults)
 
 
+DAMAGE_KINDS: Final[Mapping[str, Sequence[str]]] = {
+    name: CONTAINED for name, role in CLUSTER_MACHINES.items() if role == "streaming"
+}
+DAMAGE_FAULT_COUNT: Final = 10
+
+
+def plan_damaged(seed: int) -> Plan:
+    """Plan a cluster run in which files are damaged and WAL records fail to apply, besides all other faults."""
+    plan = plan_cluster(seed)
+    more = draw(random.Random(f"{seed} damage"), DAMAGE_KINDS, DAMAGE_FAULT_COUNT, LASTS_S)
+    return msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_s)))
+
+
 RIVALS: Final = 4
 
 
@@ -185,6 +198,7 @@ _SHAPES: Final[Mapping[str, Shape]] = {
 SHAPES: Final[Mapping[str, Shape]] = {
     **_SHAPES,
     "rivals": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_rivals),
+    "damaged": msgspec.structs.replace(_SHAPES["cluster"], draw=plan_damaged),
 }
 
 

@@ -26,6 +26,7 @@ class Compaction(Service):
     async def compact(self, request: CompactRequest) -> CompactReply:
         leader = self.leader
         record = leader.catalog.collection(request).record
+        leader.quarantine.check(record.collection_id)
         compaction_id = await leader.ids.allocate_handle()
         key = None
         if request.major:

@@ -32,7 +32,7 @@ TIER := extended and not soak
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
 	@echo
-	@echo "  Variables: PYTHON=... (interpreter)  WORDS=\"...\" (your own search, make demo)  ARGS=\"...\" (make serve, make bench)  PART=filters (make bench: filters beside DuckDB and pyarrow)"
+	@echo "  Variables: PYTHON=... (interpreter)  WORDS=\"...\" (your own search, make demo)  ARGS=\"...\" (make serve, make bench)  PART=NAME (make bench: one benchmark of bench/parts)"
 
 setup: $(READY_DEV) ## Make .venv and install Elanus into it, once
 
@@ -126,7 +126,7 @@ docs-reference: $(READY) ## Regenerate docs/reference after changing a setting, 
 	@$(PY) tools/docs_reference.py
 
 bench: $(READY_DEV) ## Compare speed, recall and memory with Milvus, PostgreSQL, Weaviate and others
-	@$(PY) -m bench$(if $(PART),.$(PART)) $(ARGS)
+	@$(PY) -m bench$(if $(PART),.parts.$(PART)) $(ARGS)
 
 sim: $(READY_DEV) ## Replay one simulated run with its timeline: make sim SEED=7 (SHAPE=standalone for one process)
 	@$(PY) -m elanus.testing.sim --shape $(SHAPE) replay $(SEED) $(ARGS)

@@ -5,10 +5,10 @@ each of them would load the command line and the plotting library.
 """
 
 if __name__ == "__main__":
-    from bench.environment import enter
+    from bench.support.environment import enter
 
     enter()
 
-    from bench.cli import main
+    from bench.compare.cli import main
 
     raise SystemExit(main())

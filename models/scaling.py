@@ -4,8 +4,8 @@
 
 Every role process answers calls on one event loop, so that a process has one core for calls, whatever its machine has;
 index kernels run beside it on as many threads as there are cores. A resource's limit is the rate at which its busiest
-unit is full. Costs marked *measured* are from `python -m bench.scaling` and `python -m bench.internal_calls`, on a slow
-machine of two cores; the others are estimates. docs/concepts/scaling.md reads the results.
+unit is full. Costs marked *measured* are from `bench/parts/cluster.py` and `internal_calls.py`, on a slow
+machine of two cores; the others are estimates. docs/concepts/scaling.md summarizes the results.
 """
 
 from __future__ import annotations

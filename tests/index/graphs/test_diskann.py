@@ -220,7 +220,7 @@ print(json.dumps({"grown": grown, "recall": recall, "reads": file.piece_count, "
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="memory is read from /proc")
 def test_search_memory_is_at_most_a_quarter_of_the_data(stored: tuple[Path, np.ndarray]) -> None:
-    """`python -m bench.disk` measures the same on 600 MB."""
+    """`python -m bench.parts.diskann` measures the same on 600 MB."""
     folder, vectors = stored
     words = [sys.executable, "-c", MEASURE, str(folder)]
     told = subprocess.run(words, capture_output=True, text=True, timeout=300, check=True)

@@ -1,0 +1,1 @@
+"""The comparison of whole servers that `make bench` runs."""

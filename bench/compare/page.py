@@ -1,0 +1,101 @@
+"""What the README and docs/speed.md show of a run: `python -m bench --docs` writes it from the latest results."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from bench.compare import plot
+from bench.compare.measure import Measures
+from bench.compare.report import LINES, Report
+from bench.support.environment import ROOT
+
+NAMES = {
+    "elanus": "Elanus",
+    "milvus": "Milvus",
+    "postgres": "PostgreSQL",
+    "weaviate": "Weaviate",
+    "lite": "milvus-lite",
+    "faiss": "bare faiss",
+    "canned": "pymilvus alone",
+}
+"""Who is shown, in this order."""
+FIGURES = (
+    *("p50_ms", "p99_ms", "filtered_p50_ms", "fields_p50_ms", "cpu_ms", "rate_1", "rate_2", "rate_8", "batch_rate"),
+    *("rows_per_s", "ready_s", "filled_s", "rest_mib", "loaded_mib", "disk_mib", "start_s"),
+    *("recall", "filtered_recall"),
+)
+PICTURE = "speed.png"
+PANELS = ("p50_ms", "filtered_p50_ms", "fields_p50_ms", "rate_2", "rate_8", "filled_s", "loaded_mib", "disk_mib")
+ROUNDS = {
+    "median search": "p50",
+    "with a filter": "filtered p50",
+    "with three fields in the answer": "p50 with fields",
+    "searches a second, 2 clients": "queries/s, 2 clients",
+    "searches a second, 8 clients": "queries/s, 8 clients",
+}
+"""Ratios over the rounds, by what the README calls them."""
+WHOLE = {"first insert to indexed and loaded": "filled_s", "memory with all loaded": "loaded_mib"}
+"""Ratios of figures that are taken once."""
+
+
+def _table(rows: Sequence[Sequence[str]]) -> str:
+    head, *others = ("| " + " | ".join(row) + " |" for row in rows)
+    return "\n".join((head, "|---" * len(rows[0]) + "|", *others))
+
+
+def _titled(one: Measures) -> str:
+    return NAMES[one.name] if one.name in ("elanus", "canned") else f"{NAMES[one.name]} {one.version}"
+
+
+def figures(report: Report) -> str:
+    """Every system's figures, when and where they were taken, and the picture."""
+    shown = [one for name in NAMES for one in report.systems if one.name == name and not one.fault]
+    lines = {field: (label.strip(), show) for label, field, show in LINES}
+    rows = [["", *map(_titled, shown)]]
+    for field in FIGURES:
+        label, show = lines[field]
+        values = [getattr(one, field) for one in shown]
+        rows.append([label, *("" if value is None else show(value) for value in values)])
+    head = report.heading
+    taken = f"{head.at[:10]}, {head.machine}; {head.data.partition(': ')[2]}."
+    return f"{_table(rows)}\n\n{taken}\n\n![Some of it as bars]({PICTURE})"
+
+
+def ratios(report: Report) -> str:
+    """Elanus to every other server."""
+    systems = {one.name: one for one in report.systems if not one.fault}
+    medians = {ratio.name: ratio.median for ratio in report.ratios}
+    others = [systems[name] for name in ("milvus", "postgres", "weaviate") if name in systems]
+    rows = [["Elanus to", *map(_titled, others)]]
+    rows += [[label, *(f"{medians[f'{name} / {one.name}']:.2f}" for one in others)] for label, name in ROUNDS.items()]
+    for label, field in WHOLE.items():
+        rows.append([label, *(f"{getattr(systems['elanus'], field) / getattr(one, field):.2f}" for one in others)])
+    return _table(rows)
+
+
+def put(page: Path, text: str) -> None:
+    """Replace what stands between the two comments that mark the place."""
+    begin, end = "<!-- python -m bench --docs -->", "<!-- end -->"
+    before = page.read_text()
+    after, places = re.subn(f"{begin}.*?{end}", lambda _: f"{begin}\n{text}\n{end}", before, flags=re.DOTALL)
+    if places != 1:
+        raise ValueError(f"{page} has {places} places between {begin} and {end}, not one")
+    page.write_text(after)
+
+
+def write(results: Path) -> None:
+    """Write both pages and the picture from the results in the folder."""
+    latest = results / "latest.json"
+    report = msgspec.json.decode(latest.read_bytes(), type=Report) if latest.exists() else None
+    if report is None or not any(one.name == "elanus" and not one.fault for one in report.systems):
+        raise SystemExit(f"bench: {latest} has no figures of Elanus: run the bench before --docs")
+    put(ROOT / "README.md", ratios(report))
+    put(ROOT / "docs" / "speed.md", figures(report))
+    shown = tuple(one for one in report.systems if one.name in NAMES)
+    titles = {field: label.strip() for label, field, _ in LINES}
+    panels = tuple((field, titles[field]) for field in PANELS)
+    plot.draw(msgspec.structs.replace(report, systems=shown), ROOT / "docs" / PICTURE, panels)

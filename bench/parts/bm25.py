@@ -1,0 +1,219 @@
+"""Texts beside tantivy's BM25 and bm25s, on the same documents and queries: ``python -m bench.parts.bm25``.
+
+A document is three descriptions of Debian packages, drawn at random from a fixed seed; a query is some different words
+of one document. Elanus answers through its engine: the calls of a proxy, with all roles in this process, rows durable
+in the log, flushed and indexed, in one segment, as tantivy has them. Each system searches for the best ten, one query
+at a time; what counts is the processor time of the process. Needs tantivy and bm25s: ``pip install 'elanus[bench]'``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import gc
+import os
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from importlib.resources import as_file, files
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet
+
+from bench.support.environment import require
+
+K = 10
+TERM_COUNTS = (2, 3, 5, 10)
+QUERIES = 200
+ROUNDS = 3
+BATCH = 5000
+MIXED = 3
+WORD = re.compile(r"[^\W_]+")
+
+Ask = Callable[[str], Awaitable[np.ndarray]]
+"""Answers a query with the scores of the best."""
+
+
+def documents(count: int) -> list[str]:
+    """The documents."""
+    with as_file(files("elanus.app").joinpath("sample", "packages.parquet")) as path:
+        sentences = pyarrow.parquet.read_table(path, columns=["description"])["description"].to_pylist()
+    drawn = np.random.default_rng(1).integers(0, len(sentences), (count, MIXED)).tolist()
+    return [". ".join(sentences[one] for one in row) for row in drawn]
+
+
+def queries(texts: Sequence[str], terms: int) -> list[str]:
+    """Words of documents that have enough different ones."""
+    random, found = np.random.default_rng(terms), list[str]()
+    while len(found) < QUERIES:
+        words = sorted(set(WORD.findall(texts[int(random.integers(len(texts)))].lower())))
+        if len(words) >= terms:
+            found.append(" ".join(random.permutation(words)[:terms].tolist()))
+    return found
+
+
+async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], Awaitable[None]]]:
+    """What asks a collection of the texts, and what ends its process."""
+    from elanus.index.compiled.postings import best_rows
+    from elanus.model.columns import Column
+    from elanus.model.requests import CreateCollectionRequest, IncomingField, InsertRequest, SearchRequest
+    from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+    from elanus.model.types import DataType
+    from elanus.testing.client import STRONG, Client
+    from elanus.testing.harness.standalone import Options, RealBackend, World
+
+    key = FieldSchema(0, "id", DataType.INT64, is_primary=True)
+    text = FieldSchema(0, "text", DataType.VARCHAR, type_params={"max_length": "9999", "enable_analyzer": "true"})
+    terms = FieldSchema(0, "terms", DataType.SPARSE_FLOAT_VECTOR)
+    counted = FunctionSchema(0, "count", 1, input_field_names=("text",), output_field_names=("terms",))
+    world = World(RealBackend(folder), Options())
+    await world.start()
+    client = Client(world)
+    schema = CollectionSchema(name="c", fields=(key, text, terms), functions=(counted,))
+    await world.proxy.create_collection(CreateCollectionRequest(schema=schema))
+    await client.index("terms", {"index_type": "SPARSE_INVERTED_INDEX", "metric_type": "BM25"})
+    for start in range(0, len(texts), BATCH):
+        some = pa.array(texts[start : start + BATCH], pa.large_string())
+        columns = (("id", DataType.INT64, np.arange(start, start + len(some))), ("text", DataType.VARCHAR, some))
+        sent = tuple(IncomingField(name=name, data_type=kind, column=Column(one)) for name, kind, one in columns)
+        await world.proxy.insert(InsertRequest(collection="c", fields=sent, row_count=len(some)))
+    await client.flush()
+    await client.compact()
+    assert await client.segment_count() == 1
+    await client.wait_indexed()
+    await client.load()
+
+    async def ask(words: str) -> np.ndarray:
+        asked = np.array([words], object)
+        request = SearchRequest(
+            collection="c",
+            queries=asked,
+            query_type=DataType.VARCHAR,
+            params={"topk": str(K)},
+            consistency=STRONG,
+        )
+        return (await world.proxy.search(request)).scores
+
+    while not best_rows.is_ready:  # once per installation it is compiled, for seconds
+        await ask(texts[0])
+        await world.sleep(0.1)
+    return ask, world.stop
+
+
+def tantivy_index(texts: Sequence[str], schema: Any, folder: str) -> Any:
+    """What searches an index of one segment on disk, whose field `body` has the texts."""
+    import tantivy
+
+    index = tantivy.Index(schema, folder)
+    writer = index.writer(heap_size=1_000_000_000, num_threads=1)
+    for text in texts:
+        writer.add_document(tantivy.Document(body=text))
+    writer.commit()
+    writer.wait_merging_threads()
+    index.reload()
+    return index.searcher()
+
+
+def tantivy(texts: Sequence[str], folder: str) -> Ask:
+    """Of words in lower case."""
+    import tantivy
+
+    builder = tantivy.SchemaBuilder()
+    builder.add_text_field("body", stored=False, tokenizer_name="default", index_option="freq")
+    schema = builder.build()
+    searcher = tantivy_index(texts, schema, folder)
+
+    async def ask(words: str) -> np.ndarray:
+        clauses = [
+            (tantivy.Occur.Should, tantivy.Query.term_query(schema, "body", word, index_option="freq"))
+            for word in words.split()
+        ]
+        found = searcher.search(tantivy.Query.boolean_query(clauses), K, count=False)
+        return np.array([score for score, _ in found.hits])
+
+    return ask
+
+
+def bm25s(texts: Sequence[str]) -> Ask:
+    """Its scores are made when texts are indexed, so that none can be added or deleted."""
+    import bm25s
+
+    def words_of(some: list[str]) -> Any:
+        return bm25s.tokenize(some, token_pattern=WORD.pattern, stopwords=None, show_progress=False)
+
+    retriever = bm25s.BM25(k1=1.2, b=0.75, method="lucene")
+    retriever.index(words_of(list(texts)), show_progress=False)
+
+    async def ask(words: str) -> np.ndarray:
+        return np.asarray(retriever.retrieve(words_of([words]), k=K, show_progress=False, n_threads=0)[1][0])
+
+    return ask
+
+
+async def _cpu_ms(systems: Mapping[str, Ask], asked: Sequence[str]) -> dict[str, float]:
+    """By query, the best of each system's rounds, which take turns: so all meet the same other work of the machine."""
+    best = dict.fromkeys(systems, float("inf"))
+    for _ in range(ROUNDS):
+        for name, ask in systems.items():
+            began_s = time.process_time()
+            for one in asked:
+                await ask(one)
+            best[name] = min(best[name], (time.process_time() - began_s) * 1000 / len(asked))
+    return best
+
+
+async def measure(count: int, folder: str) -> bool:
+    """Print what making and asking takes; whether Elanus answers as fast as tantivy."""
+    texts = documents(count)
+    began_s = time.process_time()
+    ours, stop = await elanus(texts, folder)
+    systems = {"elanus": ours}
+    made_s = {"elanus": time.process_time() - began_s}
+    for name in ("tantivy", "bm25s"):
+        began_s = time.process_time()
+        systems[name] = tantivy(texts, tempfile.mkdtemp(dir=folder)) if name == "tantivy" else bm25s(texts)
+        made_s[name] = time.process_time() - began_s
+    sys.stdout.write(f"{count} documents: " + _figures({n: count / s for n, s in made_s.items()}, "documents/s") + "\n")
+    # What other systems hold in this process is no work for Python's collector while Elanus is asked.
+    gc.collect()
+    gc.freeze()
+    met = True
+    for terms in TERM_COUNTS:
+        asked = queries(texts, terms)
+        for one in asked[:20]:
+            # tantivy keeps lengths in one byte each, and so is off by some percent.
+            np.testing.assert_allclose(await ours(one), await systems["tantivy"](one), rtol=0.1)
+        ms = await _cpu_ms(systems, asked)
+        sys.stdout.write(
+            f"  {terms:2} terms: {_figures({name: 1000 / value for name, value in ms.items()}, 'queries/s')}\n"
+        )
+        met &= ms["elanus"] <= ms["tantivy"]
+    await stop()
+    return met
+
+
+def _figures(values: dict[str, float], unit: str) -> str:
+    return ", ".join(f"{name} {value:,.0f}" for name, value in values.items()) + f" {unit}"
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """0 if Elanus answers at least as fast as tantivy."""
+    parser = argparse.ArgumentParser(prog="python -m bench.parts.bm25", description=__doc__.splitlines()[0])
+    parser.add_argument("--rows", type=int, nargs="+", default=[50_000, 500_000])
+    options = parser.parse_args(arguments)
+    require("tantivy", "bm25s")
+    met = True
+    for count in options.rows:
+        with tempfile.TemporaryDirectory(prefix="bench-texts-") as folder:
+            met &= asyncio.run(measure(count, str(Path(folder))))
+    return 0 if met else 1
+
+
+if __name__ == "__main__":
+    os.environ.setdefault("OMP_NUM_THREADS", "1")
+    raise SystemExit(main())

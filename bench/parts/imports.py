@@ -1,0 +1,168 @@
+"""What it costs to import a Parquet file, for files of two sizes: `python -m bench.parts.imports`.
+
+Both ways are taken: an import job of Milvus's, for a file beside the server, and the command `elanus import`. Told are
+rows a second, the most memory that server and command held (files that they map aside, as the kernel may take those
+pages back at any time), and, with `--index`, the time until every row is indexed, beside that of faiss's bare graph.
+From the first size to the last, time and memory may grow a tenth faster than the rows.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+from pymilvus import DataType, MilvusClient
+from pymilvus.bulk_writer import bulk_import, get_import_progress
+
+from bench.support.environment import ROOT
+from bench.support.server_process import Server, own_memory_mib
+from bench.systems.bare_faiss import bare_graph
+from bench.systems.client import CALL_S_MAX, EF_CONSTRUCTION, M, first_answer
+from bench.systems.milvus import Milvus
+from bench.systems.servers import SERVERS
+
+START_S_MAX = 180.0
+LOOK_S = 0.05
+GROUP_ROWS = 10_000
+EXCESS_MAX = 1.1
+NAME = "imported"
+
+
+class Cost(NamedTuple):
+    """Of one import. `ready_s`: from its beginning until everything is indexed, nan where that was not waited for."""
+
+    import_s: float
+    ready_s: float
+    command_mib: float
+    server_mib: float
+
+
+def write_file(path: Path, rows: int, dimension: int) -> None:
+    """Keys, texts and vectors, a group of rows at a time."""
+    random = np.random.default_rng(7)
+    kinds = pa.schema([("id", pa.int64()), ("text", pa.string()), ("vector", pa.list_(pa.float32(), dimension))])
+    with pq.ParquetWriter(path, kinds) as writer:
+        for start in range(0, rows, GROUP_ROWS):
+            keys = np.arange(start, min(rows, start + GROUP_ROWS))
+            numbers = pa.array(random.standard_normal(len(keys) * dimension, np.float32))
+            vectors = pa.FixedSizeListArray.from_arrays(numbers, dimension)
+            texts = pa.array([f"the text of row {key}" for key in keys])
+            writer.write_batch(pa.record_batch([pa.array(keys), texts, vectors], schema=kinds))
+
+
+def by_job(url: str, folder: Path, dimension: int) -> Callable[[], float | None]:
+    """An import job; the file is beside the server."""
+    client = MilvusClient(url, timeout=CALL_S_MAX)
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("text", DataType.VARCHAR, max_length=200)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=dimension)
+    client.create_collection(NAME, schema=schema)
+    job = bulk_import(url=url, collection_name=NAME, files=[[f"import/{NAME}.parquet"]]).json()["data"]["jobId"]
+
+    def memory_mib() -> float | None:
+        told = get_import_progress(url=url, job_id=job).json()["data"]
+        if told["state"] == "Failed":
+            raise RuntimeError(told["reason"])
+        return None if told["state"] == "Completed" else 0.0
+
+    return memory_mib
+
+
+def by_command(url: str, folder: Path, dimension: int) -> Callable[[], float | None]:
+    """`elanus import`, which makes the collection, too."""
+    arguments = ("import", str(folder / "data/objects/import" / f"{NAME}.parquet"), "--to", url, "--into", NAME)
+    said = (folder / "import.log").open("w")
+    command = subprocess.Popen((sys.executable, "-m", "elanus", *arguments, "--yes"), stdout=said, stderr=said)
+
+    def memory_mib() -> float | None:
+        if command.poll():
+            raise RuntimeError((folder / "import.log").read_text())
+        return own_memory_mib(command.pid) if command.returncode is None else None
+
+    return memory_mib
+
+
+WAYS = {"job": by_job, "command": by_command}
+"""Each begins an import and gives what tells the memory of whoever imports, MiB, and None once that is over."""
+
+
+def measure(folder: Path, way: str, rows: int, dimension: int, *, index: bool) -> Cost:
+    """Import a file into a fresh server."""
+    file = folder / "data/objects/import" / f"{NAME}.parquet"
+    launch = SERVERS["elanus"].launch(folder)
+    with launch.start() as server:
+        first_answer(Milvus(launch.port), START_S_MAX)
+        file.parent.mkdir(exist_ok=True)
+        write_file(file, rows, dimension)
+        url = f"http://127.0.0.1:{launch.port}"
+        began_s, command_mib, server_mib = time.perf_counter(), 0.0, 0.0
+        look = WAYS[way](url, folder, dimension)
+        while (held_mib := look()) is not None:
+            command_mib, server_mib = max(command_mib, held_mib), max(server_mib, server.own_memory_mib())
+            time.sleep(LOOK_S)
+        import_s = time.perf_counter() - began_s
+        ready_s = float("nan")
+        if index:
+            server_mib = max(server_mib, make_ready(url, rows, server))
+            ready_s = time.perf_counter() - began_s
+        return Cost(import_s, ready_s, command_mib, server_mib)
+
+
+def make_ready(url: str, rows: int, server: Server) -> float:
+    """Have all rows indexed; the most memory that the server held meanwhile, MiB."""
+    client, server_mib = MilvusClient(url, timeout=CALL_S_MAX), 0.0
+    if not client.list_indexes(NAME, "vector"):
+        params = client.prepare_index_params()
+        build = {"M": M, "efConstruction": EF_CONSTRUCTION}
+        params.add_index("vector", index_name="vector", index_type="HNSW", metric_type="COSINE", params=build)
+        client.create_index(NAME, params, sync=False)
+    client.flush(NAME)
+    while True:
+        told = client.describe_index(NAME, "vector")
+        if int(told["indexed_rows"]) == rows and not int(told["pending_index_rows"]):
+            return server_mib
+        server_mib = max(server_mib, server.own_memory_mib())
+        time.sleep(LOOK_S)
+
+
+def main() -> int:
+    """Measure each size each way; 1 where time or memory grows too fast."""
+    parser = argparse.ArgumentParser(prog="python -m bench.parts.imports")
+    parser.add_argument("--rows", type=int, nargs="+", default=[100_000, 1_000_000])
+    parser.add_argument("--dimension", type=int, default=384)
+    parser.add_argument("--ways", nargs="+", choices=list(WAYS), default=list(WAYS))
+    parser.add_argument("--index", action="store_true", help="wait for HNSW, and build the bare graph, too")
+    options = parser.parse_args()
+    heads = ("rows", "rows/s", "ready after s", "command MiB", "server MiB")
+    is_bounded = True
+    for way in options.ways:
+        print(f"{way:<8}" + "".join(f"{head:>14}" for head in heads))
+        costs = []
+        for rows in options.rows:
+            with TemporaryDirectory(dir=ROOT / "bench") as folder:
+                cost = measure(Path(folder), way, rows, options.dimension, index=options.index)
+            costs.append(cost)
+            rate, memory = rows / cost.import_s, f"{cost.command_mib:>14,.0f}{cost.server_mib:>14,.0f}"
+            print(f"{'':<8}{rows:>14,}{rate:>14,.0f}{cost.ready_s:>14.1f}{memory}", flush=True)
+        limit = EXCESS_MAX * options.rows[-1] / options.rows[0]
+        longer, larger = (costs[-1][at] / costs[0][at] for at in (0, 3))
+        print(f"{longer:.1f} times as long, {larger:.1f} times as much memory (at most {limit:.0f})")
+        is_bounded &= max(longer, larger) <= limit
+    if options.index:
+        vectors = np.random.default_rng(7).standard_normal((options.rows[-1], options.dimension), np.float32)
+        print(f"the bare graph of {options.rows[-1]:,} rows: {bare_graph(vectors)[1]:.1f} s")
+    return 0 if is_bounded else 1
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

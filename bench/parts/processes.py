@@ -1,0 +1,154 @@
+"""What each further process of a server adds: `python -m bench.parts.processes` (Linux, as root).
+
+One store is served by one process, then by two, three and four, in rounds. Every one of them is held to the same small
+share of a core by a control group of its own, so that a small machine can tell what a large one would do, as long as
+clients and all shares fit into it. Many connections, which Linux deals out to the processes by chance, ask without
+pause.
+
+*Each adds*: searches a second beyond those of one process less, as a part of what one process does. Memory is that of
+all processes together, pages that they share counted once.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import numpy as np
+import psutil  # type: ignore[import-untyped]
+
+from bench.support.raw_calls import DIM, ROWS, Call, fill, search_call, sender
+from bench.support.server_process import Server, free_ports
+from bench.systems.client import first_answer
+from bench.systems.milvus import Milvus
+
+COUNTS: Final = (1, 2, 3, 4)
+SHARE: Final = 0.1
+"""Of a core, for each process."""
+ROUNDS: Final = 3
+CONNECTIONS: Final = 16
+"""For each process."""
+WARM_S: Final = 3.0
+SECONDS: Final = 8.0
+PERIOD_US: Final = 20_000
+START_S_MAX: Final = 60.0
+GROUPS: Final = Path("/sys/fs/cgroup")
+
+
+def main() -> None:
+    """Measure and print."""
+    vectors = np.random.default_rng(7).standard_normal((ROWS, DIM), np.float32)
+    call = search_call(vectors[:1], 10)
+    rates: dict[int, list[float]] = {count: [] for count in COUNTS}
+    memory: dict[int, list[float]] = {count: [] for count in COUNTS}
+    with TemporaryDirectory(prefix="elanus-processes-") as folder:
+        with served(Path(folder), 1) as (_, port):
+            fill(port, vectors)
+        for _ in range(ROUNDS):
+            for count in COUNTS:
+                with served(Path(folder), count) as (server, port), ExitStack() as groups:
+                    for number, pid in enumerate(serving(server, count)):
+                        groups.enter_context(held(f"elanus-bench-{number}", pid, SHARE))
+                    rates[count].append(searches_s(port, call, CONNECTIONS * count))
+                    memory[count].append(server.pss_mib())
+    print_table({count: median(found) for count, found in rates.items()}, {k: median(v) for k, v in memory.items()})
+
+
+@contextmanager
+def served(folder: Path, count: int) -> Iterator[tuple[Server, int]]:
+    """The store of the folder, by so many processes; and the port."""
+    (port,) = free_ports(1)
+    options = ("--data", str(folder / "data"), "--port", str(port), "--metrics-port", "-1", "--processes", str(count))
+    with Server((sys.executable, "-m", "elanus", "serve", *options), folder / "server.log", {}, folder) as server:
+        first_answer(Milvus(port), START_S_MAX)
+        yield server, port
+
+
+def serving(server: Server, count: int) -> list[int]:
+    """Ids of the processes that take calls: a server of several keeps one more, which only waits."""
+    if count == 1:
+        return [server.pid]
+    end_s = time.monotonic() + START_S_MAX
+    while len(found := psutil.Process(server.pid).children()) < count or not all(map(listens, found)):
+        if time.monotonic() > end_s:
+            raise TimeoutError(f"{count} processes were to serve, and {len(found)} do")
+        time.sleep(0.1)
+    return [one.pid for one in found]
+
+
+def listens(process: psutil.Process) -> bool:
+    """Whether the process takes connections."""
+    return any(one.status == psutil.CONN_LISTEN for one in process.net_connections("tcp"))
+
+
+@contextmanager
+def held(name: str, pid: int, share: float) -> Iterator[None]:
+    """Give a process no more than this share of a core."""
+    quota = str(int(share * PERIOD_US))
+    if (GROUPS / "cpu").is_dir():
+        group, limits = GROUPS / "cpu" / name, {"cpu.cfs_period_us": str(PERIOD_US), "cpu.cfs_quota_us": quota}
+    else:
+        (GROUPS / "cgroup.subtree_control").write_text("+cpu")
+        group, limits = GROUPS / name, {"cpu.max": f"{quota} {PERIOD_US}"}
+    group.mkdir(exist_ok=True)
+    try:
+        for limit, value in limits.items():
+            (group / limit).write_text(value)
+        (group / "cgroup.procs").write_text(str(pid))
+        yield
+    finally:
+        (group.parent / "cgroup.procs").write_text(str(pid))
+        group.rmdir()
+
+
+def searches_s(port: int, call: Call, connections: int) -> float:
+    """Searches a second over so many connections at once."""
+    counts = [0] * connections
+    until_s = time.monotonic() + WARM_S + SECONDS
+
+    def ask(number: int) -> None:
+        channel, send = sender(port, call)
+        while time.monotonic() < until_s:
+            send(0)
+            counts[number] += 1
+        channel.close()
+
+    threads = [threading.Thread(target=ask, args=(number,)) for number in range(connections)]
+    for thread in threads:
+        thread.start()
+    time.sleep(WARM_S)
+    before, begun_s = sum(counts), time.monotonic()
+    time.sleep(max(0.0, until_s - time.monotonic()))
+    done, seconds = sum(counts) - before, time.monotonic() - begun_s
+    for thread in threads:
+        thread.join()
+    return done / seconds
+
+
+def print_table(rates: dict[int, float], memory: dict[int, float]) -> None:
+    """As it stands in docs/scaling.md."""
+    lines: Sequence[str] = [
+        f"| processes, each {SHARE:.0%} of a core | searches a second | each adds | memory, MiB | each adds |",
+        "|---|---|---|---|---|",
+        *(
+            f"| {count} | {rates[count]:.0f} | {_more(rates, count) / rates[1]:.2f} | {memory[count]:.0f} "
+            f"| {_more(memory, count):.0f} |"
+            for count in rates
+        ),
+    ]
+    sys.stdout.write("\n".join(lines) + "\n")
+
+
+def _more(values: dict[int, float], count: int) -> float:
+    return values[count] - values.get(count - 1, 0.0)
+
+
+if __name__ == "__main__":
+    main()

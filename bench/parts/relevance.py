@@ -1,0 +1,195 @@
+"""How relevant the answers to questions are, by meaning, by words and by both: ``python -m bench.parts.relevance``.
+
+The texts are descriptions of Debian packages, with vectors that a model made of them; the questions are the hundred
+that come with Elanus. Relevance needs no model: it is read off the tags that Debian's people gave each package, which
+no search sees. A package is as relevant as the words of the question that its tags hold, each weighing the more the
+fewer packages have it. Packages without tags, and questions of which no tag has a word, are left out. The measure is
+nDCG@10: the relevance of the first ten, discounted by the logarithm of their rank, as a share of the most that any ten
+could have (Järvelin and Kekäläinen, Cumulated gain-based evaluation of IR techniques). It compares words, which favours
+searches by words.
+
+Elanus answers through its engine, as in `bm25`; vectors are searched exactly. Needs a Parquet file of packages
+with the columns description, tags and embedding: by default the whole archive's where it is, else the bundled sample,
+which holds mostly what searches by meaning find.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from bench.compare.cli import FULL_DATA, SAMPLE
+from elanus.model.columns import Column
+from elanus.model.requests import (
+    CreateCollectionRequest,
+    HybridSearchRequest,
+    IncomingField,
+    InsertRequest,
+    SearchReply,
+    SearchRequest,
+)
+from elanus.model.schema import CollectionSchema, FieldSchema, FunctionSchema
+from elanus.model.types import DataType
+from elanus.testing.client import STRONG, Client
+from elanus.testing.harness.standalone import Options, RealBackend, World
+from elanus.text.analyzer import make_analyzer
+
+K = 10
+DEPTH = 100
+"""Hits of each search from which a hybrid one chooses."""
+BATCH = 5000
+ENGLISH = '{"type": "english"}'
+COLUMNS = ["description", "tags", "embedding"]
+
+
+# --- the measure ----------------------------------------------------------------------------------------------------
+def words(texts: Sequence[str]) -> list[set[str]]:
+    """The stems of each text."""
+    tokens = make_analyzer(ENGLISH).tokens([re.sub(r"[-:_]", " ", text) for text in texts])
+    terms = tokens.terms.to_pylist()
+    numbers = np.split(tokens.term_numbers, tokens.offsets[1:-1])
+    return [{terms[number] for number in of_text} for of_text in numbers]
+
+
+def relevance(questions: Sequence[str], tags: Sequence[str]) -> np.ndarray:
+    """How relevant each package is to each question (questions, packages), from 0 to 1."""
+    holders: dict[str, list[int]] = {}
+    for package, held in enumerate(words(tags)):
+        for word in held:
+            holders.setdefault(word, []).append(package)
+    found = np.zeros((len(questions), len(tags)))
+    for question, asked in enumerate(words(questions)):
+        weights = {word: np.log(len(tags) / len(holders[word])) for word in sorted(asked) if word in holders}
+        for word, weight in weights.items():
+            found[question, holders[word]] += weight / sum(weights.values())
+    return found
+
+
+def ndcg(relevances: np.ndarray, hits: np.ndarray) -> np.ndarray:
+    """Of each question, by its first K hits (questions, K)."""
+    discounts = 1 / np.log2(np.arange(2, K + 2))
+    gained = np.take_along_axis(relevances, hits, axis=1) @ discounts
+    best = -np.sort(-relevances, axis=1)[:, :K] @ discounts
+    return np.asarray(gained / best)
+
+
+# --- searches -------------------------------------------------------------------------------------------------------
+def vectors(table: pa.Table) -> np.ndarray:
+    """The column `embedding`."""
+    flat = table["embedding"].combine_chunks().flatten().to_numpy(zero_copy_only=False)
+    return np.ascontiguousarray(flat.reshape(len(table), -1), np.float32)
+
+
+async def fill(world: World, packages: pa.Table) -> None:
+    """A collection whose key is the package's number."""
+    made = vectors(packages)
+    fields = (
+        FieldSchema(0, "id", DataType.INT64, is_primary=True),
+        FieldSchema(
+            0,
+            "text",
+            DataType.VARCHAR,
+            type_params={"max_length": "9999", "enable_analyzer": "true", "analyzer_params": ENGLISH},
+        ),
+        FieldSchema(0, "words", DataType.SPARSE_FLOAT_VECTOR),
+        FieldSchema(0, "meaning", DataType.FLOAT_VECTOR, type_params={"dim": str(made.shape[1])}),
+    )
+    counted = FunctionSchema(0, "count", 1, input_field_names=("text",), output_field_names=("words",))
+    await world.proxy.create_collection(
+        CreateCollectionRequest(schema=CollectionSchema(name="c", fields=fields, functions=(counted,)))
+    )
+    client = Client(world)
+    await client.index("words", {"index_type": "SPARSE_INVERTED_INDEX", "metric_type": "BM25"})
+    await client.index("meaning", {"index_type": "FLAT", "metric_type": "COSINE"})
+    texts = packages["description"].combine_chunks().cast(pa.large_string())
+    for start in range(0, len(packages), BATCH):
+        stop = min(start + BATCH, len(packages))
+        columns = (
+            IncomingField(name="id", data_type=DataType.INT64, column=Column(np.arange(start, stop))),
+            IncomingField(name="text", data_type=DataType.VARCHAR, column=Column(texts[start:stop])),
+            IncomingField(name="meaning", data_type=DataType.FLOAT_VECTOR, column=Column(made[start:stop])),
+        )
+        await world.proxy.insert(InsertRequest(collection="c", fields=columns, row_count=stop - start))
+    await client.load()
+
+
+def search(field: str, queries: np.ndarray, limit: int) -> SearchRequest:
+    """All questions at once."""
+    kind = DataType.VARCHAR if field == "words" else DataType.FLOAT_VECTOR
+    params = {"anns_field": field, "topk": str(limit)}
+    return SearchRequest(collection="c", queries=queries, query_type=kind, params=params, consistency=STRONG)
+
+
+def first(reply: SearchReply, question_count: int) -> np.ndarray:
+    """The first K hits of each question; a package that is relevant to none stands for those that are missing."""
+    found = np.full((question_count, K), -1)
+    keys = np.split(np.asarray(reply.keys.values), np.cumsum(reply.counts)[:-1])
+    for place, own in enumerate(keys):
+        found[place, : len(own)] = own[:K]
+    return found
+
+
+async def answers(packages: pa.Table, questions: pa.Table, folder: str) -> dict[str, np.ndarray]:
+    """The first hits by each way of searching."""
+    world = World(RealBackend(folder), Options())
+    await world.start()
+    await fill(world, packages)
+    asked = {"words": np.array(questions["text"].to_pylist(), object), "meaning": vectors(questions)}
+    both = HybridSearchRequest(
+        collection="c",
+        requests=tuple(search(field, queries, DEPTH) for field, queries in asked.items()),
+        rank_params={"strategy": "rrf", "params": '{"k": 60}', "limit": str(K)},
+        consistency=STRONG,
+    )
+    found = {
+        "vectors (COSINE)": await world.proxy.search(search("meaning", asked["meaning"], K)),
+        "words (BM25)": await world.proxy.search(search("words", asked["words"], K)),
+        "both (RRF)": await world.proxy.hybrid_search(both),
+    }
+    await world.stop()
+    return {name: first(reply, len(questions)) for name, reply in found.items()}
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(prog="python -m bench.parts.relevance", description=__doc__.split("\n\n")[0])
+    known = next((path for path in (FULL_DATA, SAMPLE) if path.exists()), None)
+    parser.add_argument("--packages", type=Path, default=known, help="Parquet file of packages (%(default)s)")
+    packages_file = parser.parse_args(arguments).packages
+    try:
+        packages = pq.read_table(packages_file, columns=COLUMNS)
+    except (OSError, TypeError, pa.ArrowInvalid) as error:
+        parser.error(f"needs a Parquet file with the columns {', '.join(COLUMNS)}: {error}")
+    questions = pq.read_table(SAMPLE.with_name("queries.parquet"))
+    packages = packages.filter(pc.greater(pc.list_value_length(packages["tags"]), 0))
+    relevances = relevance(questions["text"].to_pylist(), [" ".join(tags) for tags in packages["tags"].to_pylist()])
+    judged = np.flatnonzero(relevances.any(axis=1))
+    # The last column is that of the hits that are missing.
+    relevances = np.column_stack((relevances[judged], np.zeros(len(judged))))
+    with tempfile.TemporaryDirectory(prefix="bench-relevance-") as folder:
+        found = asyncio.run(answers(packages, questions.take(judged), folder))
+    lines = [
+        f"{len(packages):,} packages of {packages_file}, {len(judged)} questions",
+        "",
+        "| search by | nDCG@10 | standard error | questions without a relevant hit |",
+        "|---|---|---|---|",
+    ]
+    for name, hits in found.items():
+        each = ndcg(relevances, hits)
+        error = each.std(ddof=1) / np.sqrt(len(each))
+        lines.append(f"| {name} | {each.mean():.3f} | {error:.3f} | {np.count_nonzero(each == 0)} |")
+    sys.stdout.write("\n".join(lines) + "\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,318 @@
+"""A collection larger than the disk and the memory of its query node: ``python -m bench.parts.tiered_storage``.
+
+Runs a cluster on MinIO whose one query node has a cache smaller than the collection, in a memory control group where
+one can be made (as root, on Linux). Then, in this order: searches of everything, of one partition, which fits, and of
+small collections beside it, while others search everything. Every answer is compared with that of a scan in this
+process. It ends with 0 if the answers were right, the cache kept to its limit, and nothing was killed.
+
+It takes about five minutes, ``--brief`` seconds: a few megabytes, no control group.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+from tests.support.services import BUCKET, s3_environment, start_etcd, start_minio
+
+K: Final = 10
+PARTITIONS: Final = 8
+CENTRES: Final = 500
+LATENT: Final = 32
+MIB: Final = 1 << 20
+BATCH_BYTES: Final = 8 * MIB
+PARAMS: Final = {"nprobe": 16, "ef": 64}
+RECALL_MIN: Final = 0.9
+ENTER: Final = 'echo $$ > "$0" && exec "$@"'
+"""Into the control group, then the program itself."""
+LOAD_S_MAX: Final = 3600.0
+LIMITS: Final = ("memory.limit_in_bytes", "memory.max")
+LARGE: Final = "large"
+
+
+class Data:
+    """Clustered vectors, made block by block wherever they are needed."""
+
+    def __init__(self, dimension: int, seed: int) -> None:
+        chance = np.random.default_rng(seed)
+        self._seed = seed
+        self._centres = chance.normal(size=(CENTRES, LATENT))
+        self._lift = chance.normal(size=(LATENT, dimension)) / np.sqrt(LATENT)
+
+    def block(self, number: int, count: int) -> np.ndarray:
+        """The same vectors for the same number."""
+        chance = np.random.default_rng((self._seed, number))
+        latent = self._centres[chance.integers(0, CENTRES, count)] + 0.7 * chance.normal(size=(count, LATENT))
+        return np.asarray(latent @ self._lift, np.float32)
+
+
+class Asked(NamedTuple):
+    """Queries of a collection or partition, and for each the distance of the true K-th neighbour."""
+
+    queries: np.ndarray
+    bounds: np.ndarray
+
+
+class Truth:
+    """Distances of the nearest neighbours so far, as more vectors are looked at."""
+
+    def __init__(self, queries: np.ndarray) -> None:
+        self.queries = queries
+        self._best = np.full((len(queries), K), np.inf, np.float32)
+
+    def add(self, vectors: np.ndarray) -> None:
+        """More vectors."""
+        squares = (self.queries**2).sum(axis=1)[:, None] + (vectors**2).sum(axis=1) - 2 * self.queries @ vectors.T
+        self._best = np.partition(np.concatenate((self._best, squares), axis=1), K - 1, axis=1)[:, :K]
+
+    @property
+    def asked(self) -> Asked:
+        """With room for rounding."""
+        return Asked(self.queries, self._best.max(axis=1) * 1.0001 + 1e-3)
+
+
+# --- the cluster ----------------------------------------------------------------------------------------------------
+def control_group(bytes_max: int) -> Path | None:
+    """A memory control group within that of this process; None where none can be made."""
+    for line in Path("/proc/self/cgroup").read_text().splitlines():
+        _, kinds, name = line.split(":", 2)
+        base = Path("/sys/fs/cgroup") / kinds / name.strip("/")
+        group = base / f"elanus-hot-cold-{os.getpid()}"
+        if kinds not in ("", "memory") or not base.is_dir():
+            continue
+        try:
+            group.mkdir()
+            limit = next(group / one for one in LIMITS if (group / one).exists())
+            limit.write_text(str(bytes_max))
+        except (OSError, StopIteration):
+            if group.is_dir():
+                group.rmdir()
+            continue
+        return group
+    return None
+
+
+class Watch:
+    """Looks all the time at how much disk the cache takes, removed files that are still mapped included."""
+
+    def __init__(self, cache: Path, process_id: int) -> None:
+        self.most_bytes = 0
+        self._cache = cache
+        self._maps = Path(f"/proc/{process_id}/maps")
+        self._ends = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
+
+    def _run(self) -> None:
+        while not self._ends.wait(0.05):
+            self.most_bytes = max(self.most_bytes, self._taken())
+
+    def _taken(self) -> int:
+        total = 0
+        for path in self._cache.glob("objects/*"):
+            try:
+                total += path.stat().st_size
+            except FileNotFoundError:
+                continue
+        for line in self._maps.read_text().splitlines() if self._maps.exists() else ():
+            if "/objects/" in line and line.endswith("(deleted)"):
+                start, _, end = line.split()[0].partition("-")
+                total += int(end, 16) - int(start, 16)
+        return total
+
+    def end(self) -> None:
+        """Stop looking."""
+        self._ends.set()
+        self._thread.join()
+
+
+class Cluster(NamedTuple):
+    """What the drill talks to. `limit`: of the query node's memory."""
+
+    client: Any
+    query_node: subprocess.Popen[str]
+    watch: Watch
+    limit: str
+
+
+@contextmanager
+def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
+    """One process of each role; the query node has its limits."""
+    from pymilvus import MilvusClient
+
+    with tempfile.TemporaryDirectory(prefix="elanus-hot-cold-", ignore_cleanup_errors=True) as name, ExitStack() as end:
+        folder = Path(name)
+        store, etcd = start_minio(folder), start_etcd(folder, "--unsafe-no-fsync")
+        end.callback(store.kill)
+        end.callback(etcd.kill)
+        urls = ["--meta", f"etcd://127.0.0.1:{etcd.port}/drill", "--store", f"s3://{BUCKET}/drill"]
+        settings = {
+            "segment.flush_bytes_max": options.segment_mb * MIB,
+            "compaction.enabled": "false",
+            "cluster.lease_s": 60,
+            "cluster.cache_bytes_max": options.cache_mb * MIB,
+        }
+        group = control_group(options.memory_mb * MIB) if options.memory_mb else None
+        if group is not None:
+            end.callback(group.rmdir)
+        running: dict[str, subprocess.Popen[str]] = {}
+        for role in ("coordinator", "streaming", "data", "query", "proxy"):
+            words = [sys.executable, "-m", "elanus", "run", role, *urls, "--cache", str(folder / "cache" / role)]
+            words += ["--port", "0", "--metrics-port", "-1"]
+            words += [word for name, value in settings.items() for word in ("--set", f"{name}={value}")]
+            if role == "query" and group is not None:
+                words = ["sh", "-c", ENTER, str(group / "cgroup.procs"), *words]
+            environment = os.environ | s3_environment(store.port)
+            running[role] = subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment)
+            end.callback(stop, running[role])
+        addresses = {role: address(process) for role, process in running.items()}
+        watch = Watch(folder / "cache/query", running["query"].pid)
+        end.callback(watch.end)
+        client = MilvusClient(f"http://{addresses['proxy']}", timeout=600)
+        end.callback(client.close)
+        yield Cluster(client, running["query"], watch, "none" if group is None else f"{options.memory_mb} MiB")
+
+
+def address(process: subprocess.Popen[str]) -> str:
+    """Where a process says that it serves."""
+    assert process.stdout is not None
+    line = process.stdout.readline()
+    assert " on " in line, f"a process of the cluster ended: {line!r}"
+    return line.partition(" on ")[2].split(",")[0].strip()
+
+
+def stop(process: subprocess.Popen[str]) -> None:
+    """It has nothing to hand over."""
+    process.kill()
+    process.wait()
+
+
+# --- collections ----------------------------------------------------------------------------------------------------
+def fill(client: Any, name: str, data: Data, options: argparse.Namespace, rows: int) -> dict[str, Asked]:
+    """A collection of so many rows in partitions, sealed, indexed and loaded. What to ask of it, by partition, and
+    under its own name of all."""
+    client.create_collection(name, schema=schema_of(client, options.dim), consistency_level="Bounded")
+    batch = max(1, min(BATCH_BYTES // (4 * options.dim), rows // PARTITIONS))
+    queries = data.block(1 << 30, options.queries)
+    whole, truths = Truth(queries), {f"p{number}": Truth(queries) for number in range(PARTITIONS)}
+    for number, start in enumerate(range(0, rows, batch)):
+        vectors = data.block(number, min(batch, rows - start))
+        partition = f"p{start * PARTITIONS // rows}"
+        if not client.has_partition(name, partition):
+            client.create_partition(name, partition)
+        client.insert(
+            name, [{"id": start + row, "vector": one} for row, one in enumerate(vectors)], partition_name=partition
+        )
+        whole.add(vectors)
+        truths[partition].add(vectors)
+    client.flush(name, timeout=LOAD_S_MAX)
+    index = client.prepare_index_params()
+    index.add_index("vector", index_type=options.index, metric_type="L2", params={"nlist": 64, "M": 16})
+    client.create_index(name, index, timeout=LOAD_S_MAX)
+    client.load_collection(name, timeout=LOAD_S_MAX)
+    return {name: whole.asked} | {partition: truth.asked for partition, truth in truths.items()}
+
+
+def schema_of(client: Any, dimension: int) -> Any:
+    schema = client.create_schema()
+    schema.add_field("id", 5, is_primary=True)  # INT64
+    schema.add_field("vector", 101, dim=dimension)  # FLOAT_VECTOR
+    return schema
+
+
+class Figures(NamedTuple):
+    """Milliseconds, and how many of the true neighbours were found."""
+
+    p50_ms: float
+    worst_ms: float
+    recall: float
+
+
+def search(client: Any, name: str, asked: Asked, partition: str | None = None) -> Figures:
+    """Every query once, one after the other."""
+    times, found = [], []
+    for query, bound in zip(asked.queries, asked.bounds, strict=True):
+        began_s = time.perf_counter()
+        partitions = None if partition is None else [partition]
+        hits = client.search(name, [query], limit=K, partition_names=partitions, search_params={"params": PARAMS})[0]
+        times.append(1000 * (time.perf_counter() - began_s))
+        found.append(np.mean([hit["distance"] <= bound for hit in hits]) if len(hits) == K else 0.0)
+    return Figures(float(np.median(times)), max(times), float(np.mean(found)))
+
+
+# --- the drill ------------------------------------------------------------------------------------------------------
+def drill(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
+    """What is searched, and how that went."""
+    client, data = running.client, Data(options.dim, 1)
+    large = fill(client, LARGE, data, options, options.mb * MIB // (4 * options.dim))
+    yield "everything, for the first time", search(client, LARGE, large[LARGE])
+    yield "everything, again", search(client, LARGE, large[LARGE])
+    search(client, LARGE, large["p3"], "p3")
+    yield "one partition, again and again", search(client, LARGE, large["p3"], "p3")
+    small = {
+        f"small_{number}": fill(client, f"small_{number}", Data(options.dim, 2 + number), options, options.small_rows)
+        for number in range(options.small)
+    }
+    for name, asked in small.items():
+        search(client, name, asked[name])
+    ends = threading.Event()
+
+    def search_on() -> None:
+        while not ends.is_set():
+            search(client, LARGE, large[LARGE])
+
+    beside = threading.Thread(target=search_on)
+    beside.start()
+    found = [search(client, name, asked[name]) for _ in range(3) for name, asked in small.items()]
+    ends.set()
+    beside.join()
+    if found:
+        p50_ms, worst_ms, recall = zip(*found, strict=True)
+        figures = Figures(float(np.median(p50_ms)), max(worst_ms), min(recall))
+        yield f"{len(small)} small collections, while everything is searched", figures
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Print a table; 0 if everything held."""
+    parser = argparse.ArgumentParser(prog="python -m bench.parts.tiered_storage", description=__doc__.splitlines()[0])
+    parser.add_argument("--mb", type=int, default=2048, help="of vectors (%(default)s)")
+    parser.add_argument("--dim", type=int, default=768, help="(%(default)s)")
+    parser.add_argument(
+        "--index", default="IVF_FLAT", help="index type (%(default)s); HNSW is as large, and builds for long"
+    )
+    parser.add_argument("--segment-mb", type=int, default=64, help="(%(default)s)")
+    parser.add_argument("--cache-mb", type=int, default=500, help="of the query node's disk (%(default)s)")
+    parser.add_argument("--memory-mb", type=int, default=600, help="of the query node; 0: no limit (%(default)s)")
+    parser.add_argument("--small", type=int, default=20, help="small collections (%(default)s)")
+    parser.add_argument("--small-rows", type=int, default=1000, help="of each (%(default)s)")
+    parser.add_argument("--queries", type=int, default=10, help="of each search (%(default)s)")
+    parser.add_argument("--brief", action="store_true", help="a few megabytes, in seconds")
+    options = parser.parse_args(arguments)
+    if options.brief:
+        options.mb, options.dim, options.segment_mb, options.cache_mb, options.memory_mb = 24, 128, 2, 8, 0
+        options.small, options.small_rows, options.queries, options.index = 3, 500, 5, "IVF_FLAT"
+    holds = True
+    with cluster(options) as running:
+        print(f"{options.mb} MiB, {options.index}; cache {options.cache_mb} MiB, memory: {running.limit}")
+        print("| searched | p50 | worst | recall |\n|---|---|---|---|", flush=True)
+        for what, (p50_ms, worst_ms, recall) in drill(running, options):
+            print(f"| {what} | {p50_ms:.1f} ms | {worst_ms:.0f} ms | {recall:.3f} |", flush=True)
+            holds &= recall >= RECALL_MIN
+        lives = running.query_node.poll() is None
+        most_mb = running.watch.most_bytes / MIB
+        print(f"the cache took {most_mb:.0f} MiB at most; the query node {'lives' if lives else 'was killed'}")
+        return 0 if holds and lives and most_mb <= options.cache_mb else 1
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

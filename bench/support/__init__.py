@@ -1,0 +1,1 @@
+"""Data, environments and processes that the benchmarks share."""

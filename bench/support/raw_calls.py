@@ -1,0 +1,103 @@
+"""What several benches search: servers with one collection, and calls whose bytes are made beforehand.
+
+So the server's time is what is seen, not that of making requests.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import grpc
+import numpy as np
+from pymilvus import DataType, MilvusClient
+from pymilvus.client.prepare import Prepare
+
+from bench.support.server_process import Server, free_ports
+from bench.systems.client import first_answer
+from bench.systems.milvus import AS_ROOT, TOKEN, Milvus
+
+NAME: Final = "plain"
+INSERTED: Final = "inserted"
+ROWS: Final = 20_000
+DIM: Final = 384
+MESSAGE_BYTES_MAX: Final = 512 << 20
+MARK: Final = b"7777777777"
+"""Stands in filters, so that none is the same as one before."""
+_SERVICE: Final = "/milvus.proto.milvus.MilvusService/"
+
+
+@dataclass(frozen=True)
+class Call:
+    """A method of the service and its request, serialized; `MARK` in it is another number each time it is sent."""
+
+    method: str
+    request: bytes
+
+
+def sender(port: int, call: Call) -> tuple[grpc.Channel, Callable[[int], bytes]]:
+    """A connection, and what sends the call over it: the number goes where its `MARK` is."""
+    sizes = ("grpc.max_send_message_length", "grpc.max_receive_message_length")
+    options = [("grpc.use_local_subchannel_pool", 1), *((name, MESSAGE_BYTES_MAX) for name in sizes)]
+    channel = grpc.insecure_channel(f"127.0.0.1:{port}", options=options)
+    method = channel.unary_unary(_SERVICE + call.method)
+    marked = MARK in call.request
+
+    def send(number: int) -> bytes:
+        request = call.request.replace(MARK, b"%d" % (10 ** (len(MARK) - 1) + number)) if marked else call.request
+        return bytes(method(request, timeout=120, metadata=AS_ROOT))
+
+    return channel, send
+
+
+def start(stack: ExitStack, source: Path | None, *options: str) -> tuple[Server, int]:
+    """A server on a folder that goes with the bench, by this code or that in `source`; and its port."""
+    folder = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-heavy-")))
+    (port,) = free_ports(1)
+    options = (*options, "--data", str(folder / "data"), "--port", str(port), "--metrics-port", "-1")
+    environment = {} if source is None else {"PYTHONPATH": str(source.resolve())}
+    command = (sys.executable, "-m", "elanus", "serve", *options)
+    server = stack.enter_context(Server(command, folder / "server.log", environment, folder))
+    first_answer(Milvus(port), 60)
+    return server, port
+
+
+def fill(port: int, vectors: np.ndarray) -> None:
+    """One collection that is searched, flushed and indexed, and one for inserts."""
+    client = MilvusClient(f"http://127.0.0.1:{port}", token=TOKEN)
+    schema = client.create_schema()
+    schema.add_field("id", DataType.INT64, is_primary=True)
+    schema.add_field("source", DataType.INT64)
+    schema.add_field("title", DataType.VARCHAR, max_length=64)
+    schema.add_field("vector", DataType.FLOAT_VECTOR, dim=DIM)
+    index = client.prepare_index_params()
+    index.add_index("vector", index_type="HNSW", metric_type="COSINE", params={"M": 16, "efConstruction": 100})
+    for name in (NAME, INSERTED):
+        client.create_collection(name, schema=schema, index_params=index, consistency_level="Bounded")
+    for first in range(0, ROWS, 5000):
+        client.insert(NAME, rows_of(vectors, first, first + 5000))
+    client.flush(NAME)
+    while client.describe_index(NAME, "vector")["pending_index_rows"]:
+        time.sleep(0.1)
+    client.close()
+
+
+def rows_of(vectors: np.ndarray, start: int, stop: int) -> list[dict[str, Any]]:
+    """Rows with these keys; vectors are used again where there are fewer."""
+    return [
+        {"id": row, "source": row % 3, "title": f"x{row}", "vector": vectors[row % len(vectors)]}
+        for row in range(start, stop)
+    ]
+
+
+def search_call(vectors: np.ndarray, limit: int, **more: Any) -> Call:
+    """A search with one query for each vector."""
+    param = {"metric_type": "COSINE", "params": {}}
+    request = Prepare.search_requests_with_expr(NAME, "vector", param, limit, data=list(vectors), **more)
+    return Call("Search", request.SerializeToString())

@@ -1,0 +1,1 @@
+"""The systems under comparison: how each is installed, started and called."""

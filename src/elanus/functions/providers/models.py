@@ -78,7 +78,8 @@ class Embedder:
         words = distinct.dictionary
         vectors: Vectors = np.empty((len(words), self.field.dimension), NUMPY_DTYPES[self.field.data_type])
 
-        finished, keys = self.context.finished, []
+        finished = self.context.finished
+        keys: list[Hashable] = []
 
         async def fill(part: slice) -> None:
             batch = words[part].to_pylist()

@@ -1,1 +1,1 @@
-"""The benchmark: Elanus beside real Milvus, milvus-lite and bare faiss, in one run on one machine."""
+"""Benchmarks of Elanus. README.md in this directory describes them."""

@@ -1,7 +1,7 @@
-"""Entry of ``python -m bench``.
+"""The entry point of `python -m bench`.
 
-Client processes are spawned and import this module under another name; nothing but the guard may stand here, or
-each of them would load the command line and the plotting library.
+Spawned client processes import this module too, so everything stays behind the guard. Otherwise each would load the
+command line and the plotting library.
 """
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The command line: options, the order of systems, and what is written where."""
+"""The command line of the server comparison: options, the order of systems, and the result files."""
 
 from __future__ import annotations
 
@@ -41,9 +41,11 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--systems", help=choice)
     parser.add_argument("--rows", type=int, help="rows to insert (default: all that are not held out)")
     parser.add_argument("--data", type=Path, help=f"Parquet file (default: {FULL_DATA}, else the bundled sample)")
-    parser.add_argument("--before", metavar="COMMIT", help="also Elanus as it was at that commit")
+    parser.add_argument("--before", metavar="COMMIT", help="also measure Elanus at this commit")
     parser.add_argument("--quick", action="store_true", help="fewer rows and queries, one start, short rounds")
-    parser.add_argument("--out", type=Path, default=ROOT / "bench" / "results", help="folder of results (%(default)s)")
+    parser.add_argument(
+        "--out", type=Path, default=ROOT / "bench" / "results", help="directory for the results (%(default)s)"
+    )
     parser.add_argument("--docs", action="store_true", help="measure nothing: write the latest results into the docs")
     options = parser.parse_args(arguments)
     lacking = _lacking()
@@ -62,7 +64,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def _lacking() -> dict[str, str]:
-    """Why systems can't be installed here, by their names."""
+    """Return the reason for each system that cannot be installed here, by name."""
     return {
         name: f"{name} is installed by one of {', '.join(system.installers)}, and none of them is on the path"
         for name, system in SERVERS.items()
@@ -71,12 +73,12 @@ def _lacking() -> dict[str, str]:
 
 
 def _default_data() -> Path | None:
-    """The full data where they are, else the sample in the repository, else None."""
+    """Return the full data set if it exists, or else the bundled sample."""
     return next((path for path in (FULL_DATA, SAMPLE) if path.exists()), None)
 
 
 def _work_folder() -> Path:
-    """A fresh folder for the servers' data, on the disk of the repository; removes those of benches that are gone."""
+    """Create a data directory on the repository's disk, and remove those that dead runs left behind."""
     CACHE.mkdir(parents=True, exist_ok=True)
     for left in CACHE.glob("run-*"):
         if not Path("/proc", left.name.removeprefix("run-")).exists():
@@ -97,8 +99,10 @@ def _stop(number: int, _frame: FrameType | None) -> None:
 def _run(
     systems: Sequence[System], data: Dataset, plan: Plan, *, with_faiss: bool
 ) -> tuple[list[Measures], list[Ratio]]:
-    """The figures of all systems. Milvus is filled before those that must reach its recall; a system that fails is
-    reported as such, and the others go on."""
+    """Measure all systems. Milvus goes first, since the others must reach its recall.
+
+    A system that fails is reported as failed, and the others continue.
+    """
     measured: list[Measures] = []
     kernel: Kernel | None = None
     if with_faiss:
@@ -157,7 +161,7 @@ def _write(found: report.Report, folder: Path) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; 0 when every system chosen could be measured, 1 otherwise, whatever the goals say."""
+    """Run the benchmark. Return 1 if a chosen system could not be measured; missed goals do not count."""
     if sys.platform != "linux":
         _say("needs Linux: memory is read from /proc/<pid>/smaps_rollup")
         return 2
@@ -172,12 +176,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         queries_file = work / "queries.npy"
         np.save(queries_file, data.queries)
         plan = Plan(work, queries_file, starts=1, spans_s=(0.3,) * 3) if options.quick else Plan(work, queries_file)
-        notes = options.notes + (["--quick: fewer rows and queries, for a look only"] if options.quick else [])
+        notes = options.notes + (["--quick: fewer rows and queries, so the figures are rough"] if options.quick else [])
         notes += [f"1-minute load was {os.getloadavg()[0]:.1f} before the run"] if os.getloadavg()[0] > 0.5 else []
         servers = [SERVERS[name] for name in ORDER if name in options.systems and name in SERVERS]
         if options.before:
             servers.append(elanus_before(options.before))
-            notes.append("memory of `before` shares the libraries' pages with elanus, and is told too low for that")
+            notes.append("the memory of `before` is understated, because it shares library pages with elanus")
         measured, seen = _run(servers, data, plan, with_faiss="faiss" in options.systems)
     finally:
         shutil.rmtree(work, ignore_errors=True)

@@ -1,8 +1,8 @@
-"""What is measured of one system until it can be searched, and of the bare index.
+"""Measures each system from its start until it is searchable, and measures bare faiss.
 
-Order: starts on empty folders, memory at rest, inserts, ready time, 1,000 untimed queries, memory loaded, choice of
-ef. The choice of ef asks the very queries that are timed afterwards (`rounds`), one by one. Each query vector is
-then timed once, plain or filtered, and the filtered ones once more for fields.
+The order is: starts on empty directories, idle memory, inserts, time until ready, 1,000 untimed queries, loaded memory,
+and the choice of ef. That choice uses the queries that `rounds` times afterwards. Each query is then timed once, plain
+or filtered, and the filtered ones once more with output fields.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ REST_S = 3.0
 
 @dataclass(frozen=True)
 class Plan:
-    """How thorough a run is: `starts` per system, and `spans_s` of the client groups in each round."""
+    """The size of a run: the number of `starts` per system, and the duration of each round's throughput tests."""
 
     work: Path
     queries_file: Path
@@ -57,7 +57,7 @@ class Measures(msgspec.Struct, frozen=True, kw_only=True):
     insert_cpu_ms_per_1000: float | None = None
     ready_s: float | None = None
     filled_s: float | None = None
-    """From the first insert to indexed and loaded: some index while they insert."""
+    """Seconds from the first insert until indexed and loaded, since some systems index during inserts."""
     loaded_mib: float | None = None
     disk_mib: float | None = None
     ef: int | None = None
@@ -81,7 +81,7 @@ class Measures(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecallOutOfReach(RuntimeError):
-    """No ef of the ladder reached the recall asked for."""
+    """No ef of the ladder reached the required recall."""
 
 
 Figures = dict[str, float]
@@ -89,7 +89,7 @@ Figures = dict[str, float]
 
 @dataclass(frozen=True)
 class Ready:
-    """A server that can be searched, its figures until then, and its recall with the ef chosen (0 if it has none)."""
+    """A searchable server, its figures so far, and its recall at the chosen ef (0 if it has no real results)."""
 
     contender: Contender
     figures: Figures
@@ -97,13 +97,13 @@ class Ready:
 
 
 def milliseconds(timed: client.Timed, percentile: float) -> float:
-    """A percentile of the calls, in ms."""
+    """Return a latency percentile in milliseconds."""
     return float(np.percentile(timed.seconds, percentile)) * 1000
 
 
 @contextmanager
 def _started(system: System, plan: Plan, asker: ClientProcess) -> Iterator[tuple[Server, Launch, float]]:
-    """Start the system on a fresh folder: the server, how it was started and the seconds to its first answer."""
+    """Start the system on a new directory. Yield the server, its launch and the seconds until it responded."""
     folder = plan.work / system.name
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -117,7 +117,7 @@ def _started(system: System, plan: Plan, asker: ClientProcess) -> Iterator[tuple
 
 @contextmanager
 def ready(system: System, data: Dataset, plan: Plan, recall_min: float) -> Iterator[Ready]:
-    """The system with all rows, indexed and loaded; `recall_min` is what ef is chosen for."""
+    """Yield the system with all rows indexed and loaded, and an ef that reaches `recall_min`."""
     system.setup()
     starts = []
     with ClientProcess() as asker:
@@ -168,9 +168,9 @@ def _answers(one: Contender, ask: client.Ask, queries: Floats) -> Ints:
 
 
 def choose_ef(one: Contender, data: Dataset, recall_min: float) -> tuple[int, float]:
-    """The smallest ef of the ladder that reaches `recall_min` on the queries that will be timed, and its recall.
+    """Return the smallest ef of the ladder that reaches `recall_min` on the timed queries, and its recall.
 
-    A first part of them tells cheaply which ef are far too small.
+    A subset of the queries first rules out values that are far too small.
     """
     queries = data.queries[data.timed]
     for ef in EF_LADDER:
@@ -183,7 +183,7 @@ def choose_ef(one: Contender, data: Dataset, recall_min: float) -> tuple[int, fl
 
 
 def choose_filtered_ef(one: Contender, data: Dataset) -> int:
-    """The smallest from the ef chosen that reaches `RECALL_MIN` with the filter, else the largest."""
+    """Return the smallest ef, from the chosen one up, that reaches `RECALL_MIN` with the filter; else the largest."""
     queries = data.queries[data.filtered]
     for ef in EF_LADDER[EF_LADDER.index(one.ef) :]:
         found = _answers(one, client.Ask(one.client, ef, data.size_bound), queries)
@@ -193,7 +193,7 @@ def choose_filtered_ef(one: Contender, data: Dataset) -> int:
 
 
 def measure_faiss(data: Dataset, plan: Plan) -> tuple[Measures, Kernel]:
-    """The bare index, in a process of its own."""
+    """Measure bare faiss in its own process."""
     with ClientProcess() as process:
         return process.run(None, _faiss, data, plan)
 

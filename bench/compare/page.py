@@ -1,4 +1,4 @@
-"""What the README and docs/speed.md show of a run: `python -m bench --docs` writes it from the latest results."""
+"""Writes the latest results into the README and docs/reference/benchmarks.md: `python -m bench --docs`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NAMES = {
     "faiss": "bare faiss",
     "canned": "pymilvus alone",
 }
-"""Who is shown, in this order."""
+"""The systems that are shown, in this order."""
 FIGURES = (
     *("p50_ms", "p99_ms", "filtered_p50_ms", "fields_p50_ms", "cpu_ms", "rate_1", "rate_2", "rate_8", "batch_rate"),
     *("rows_per_s", "ready_s", "filled_s", "rest_mib", "loaded_mib", "disk_mib", "start_s"),
@@ -31,15 +31,15 @@ FIGURES = (
 PICTURE = "speed.png"
 PANELS = ("p50_ms", "filtered_p50_ms", "fields_p50_ms", "rate_2", "rate_8", "filled_s", "loaded_mib", "disk_mib")
 ROUNDS = {
-    "median search": "p50",
-    "with a filter": "filtered p50",
-    "with three fields in the answer": "p50 with fields",
-    "searches a second, 2 clients": "queries/s, 2 clients",
-    "searches a second, 8 clients": "queries/s, 8 clients",
+    "Median search latency": "p50",
+    "With a filter": "filtered p50",
+    "With three output fields": "p50 with fields",
+    "Throughput, 2 clients (higher is better)": "queries/s, 2 clients",
+    "Throughput, 8 clients (higher is better)": "queries/s, 8 clients",
 }
-"""Ratios over the rounds, by what the README calls them."""
-WHOLE = {"first insert to indexed and loaded": "filled_s", "memory with all loaded": "loaded_mib"}
-"""Ratios of figures that are taken once."""
+"""Ratios measured in rounds, by their labels in the README."""
+WHOLE = {"Time to insert, index and load": "filled_s", "Memory when loaded": "loaded_mib"}
+"""Ratios of figures that are measured once."""
 
 
 def _table(rows: Sequence[Sequence[str]]) -> str:
@@ -52,7 +52,7 @@ def _titled(one: Measures) -> str:
 
 
 def figures(report: Report) -> str:
-    """Every system's figures, when and where they were taken, and the picture."""
+    """Return the table of all figures, the build and machine that they come from, and the chart."""
     shown = [one for name in NAMES for one in report.systems if one.name == name and not one.fault]
     lines = {field: (label.strip(), show) for label, field, show in LINES}
     rows = [["", *map(_titled, shown)]]
@@ -62,11 +62,14 @@ def figures(report: Report) -> str:
         rows.append([label, *("" if value is None else show(value) for value in values)])
     head = report.heading
     taken = f"{head.at[:10]}, {head.machine}; {head.data.partition(': ')[2]}."
-    return f"{_table(rows)}\n\n{taken}\n\n![Some of it as bars]({PICTURE})"
+    return (
+        f"{_table(rows)}\n\n{taken}\n\n![Bar charts of latency, throughput, indexing time, memory and disk "
+        f"usage]({PICTURE})"
+    )
 
 
 def ratios(report: Report) -> str:
-    """Elanus to every other server."""
+    """Return the table of Elanus's ratios to the other servers."""
     systems = {one.name: one for one in report.systems if not one.fault}
     medians = {ratio.name: ratio.median for ratio in report.ratios}
     others = [systems[name] for name in ("milvus", "postgres", "weaviate") if name in systems]
@@ -78,7 +81,7 @@ def ratios(report: Report) -> str:
 
 
 def put(page: Path, text: str) -> None:
-    """Replace what stands between the two comments that mark the place."""
+    """Replace the text between the page's two marker comments."""
     begin, end = "<!-- python -m bench --docs -->", "<!-- end -->"
     before = page.read_text()
     after, places = re.subn(f"{begin}.*?{end}", lambda _: f"{begin}\n{text}\n{end}", before, flags=re.DOTALL)
@@ -88,7 +91,7 @@ def put(page: Path, text: str) -> None:
 
 
 def write(results: Path) -> None:
-    """Write both pages and the picture from the results in the folder."""
+    """Write both pages and the chart from the results in this directory."""
     latest = results / "latest.json"
     report = msgspec.json.decode(latest.read_bytes(), type=Report) if latest.exists() else None
     if report is None or not any(one.name == "elanus" and not one.fault for one in report.systems):

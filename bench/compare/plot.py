@@ -1,4 +1,4 @@
-"""The figures as bars: one small panel per measure, one bar per system, drawn by matplotlib where it is installed."""
+"""Bar charts of the results, with one panel per measure and one bar per system. Needs matplotlib."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ COLOURS = {
 
 
 def draw(report: Report, path: Path, chosen: Sequence[tuple[str, str]] = PANELS) -> bool:
-    """Write the plot as PNG; False when matplotlib is not installed."""
+    """Write the charts as a PNG file. Return False if matplotlib is not installed."""
     try:
         import matplotlib
     except ModuleNotFoundError:

@@ -1,4 +1,4 @@
-"""From figures to goals, a table and JSON."""
+"""Compares the figures with the goals, and formats them as a table and as JSON."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ START_S_MAX = 0.8
 
 METHOD = (
     f"HNSW M=16 efConstruction=200 COSINE; ef: the smallest of a ladder with recall@10 >= {RECALL_MIN}, ties counted",
-    "(all that come after Milvus: and not below its own recall in this run), and with the filter",
+    "(systems after Milvus must also reach its recall), chosen again with the filter",
     "servers are filled one after the other, then searched in rounds that alternate",
     "clients: each system's usual one in processes of their own, one thread each; servers: their default threads",
     "faiss: 1 thread for single searches and kernel CPU, n threads for n clients, all cores for build and large calls",
@@ -30,7 +30,7 @@ METHOD = (
 
 
 class Heading(msgspec.Struct, frozen=True):
-    """What was run on what, and what a reader must know to judge the figures."""
+    """The versions, machine, data and method of a run."""
 
     at: str
     versions: dict[str, str]
@@ -41,7 +41,7 @@ class Heading(msgspec.Struct, frozen=True):
 
 
 class Goal(msgspec.Struct, frozen=True):
-    """One goal: what was seen, the bound, and whether it holds; `seen` None when a side was not measured."""
+    """A goal with its measured value and bound. `seen` is None if one side was not measured."""
 
     name: str
     seen: float | None
@@ -51,7 +51,7 @@ class Goal(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Everything a run says."""
+    """The complete result of a run."""
 
     heading: Heading
     systems: tuple[Measures, ...]
@@ -67,7 +67,7 @@ def _cpu_model() -> str:
 
 
 def heading(data: Dataset, measured: Sequence[Measures], notes: Sequence[str]) -> Heading:
-    """Versions of everything in the run, the machine, the data and the method."""
+    """Describe the run."""
     versions = {"elanus": elanus_version()} | {each.name: each.version for each in measured}
     libraries = {"pymilvus": "pymilvus", "faiss": "faiss-cpu", "grpcio": "grpcio"}
     versions |= {name: installed(package) or "not installed" for name, package in libraries.items()}
@@ -106,7 +106,7 @@ def _goal(name: str, seen: float | None, relation: str, bound: float) -> Goal:
 
 
 def goals(ours: Measures, milvus: Measures | None, ratios: Sequence[Ratio]) -> tuple[Goal, ...]:
-    """What Elanus should reach; ratios are to Milvus in the same run, those of searches the medians of the rounds."""
+    """Return Elanus's goals. Ratios are to Milvus in the same run; for searches, the median over the rounds."""
     base = milvus or Measures(name="milvus", version="not run")
     to = _ratio
     medians = {ratio.name: ratio.median for ratio in ratios}
@@ -147,7 +147,7 @@ LINES: tuple[tuple[str, str, Callable[[float], str]], ...] = (
     ("last insert to indexed and loaded, s", "ready_s", _seconds),
     ("first insert to indexed and loaded, s", "filled_s", _seconds),
     ("memory after 1,000 queries, MiB PSS", "loaded_mib", _whole),
-    ("files then, MiB", "disk_mib", _whole),
+    ("disk usage, MiB", "disk_mib", _whole),
     ("ef chosen", "ef", _whole),
     ("recall@10", "recall", lambda value: f"{value:.4f}"),
     ("single search p50, ms", "p50_ms", _milliseconds),
@@ -184,7 +184,7 @@ def _goal_line(goal: Goal) -> str:
 
 
 def text(report: Report) -> str:
-    """The report as a page of plain text."""
+    """Format the report as plain text."""
     head = report.heading
     lines = [f"Benchmark of {head.at}"]
     lines.append(", ".join(f"{name} {number}" for name, number in head.versions.items()))
@@ -200,5 +200,5 @@ def text(report: Report) -> str:
 
 
 def write_json(report: Report, path: Path) -> None:
-    """The report as JSON, one object with `heading`, `systems`, `ratios` and `goals`."""
+    """Write the report as one JSON object with `heading`, `systems`, `ratios` and `goals`."""
     path.write_bytes(msgspec.json.format(msgspec.json.encode(report), indent=2) + b"\n")

@@ -1,8 +1,8 @@
-"""Searches of all servers in turn, round after round.
+"""Searches all servers in turn, over several rounds.
 
-A machine's speed drifts by a third within minutes, so that figures taken one system after the other tell little about
-their ratio. Here every server is up, and each round asks each of them the same queries; who begins changes. A ratio is
-given by the median and the quartiles of the rounds' ratios.
+A machine's speed drifts by a third within minutes, so measuring one system after another gives poor ratios. Here all
+servers run at once, each round sends each of them the same queries, and the order rotates. A ratio is reported as the
+median and quartiles of the rounds' ratios.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ CALL_QUERIES = 1000
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
-    """What one round saw of one server; units are in the names."""
+    """One server's figures in one round; units are in the names."""
 
     p50_ms: float
     cpu_ms: float
     filtered_p50_ms: float
     fields_p50_ms: float
     rates: dict[int, float]
-    """Single queries a second by number of clients."""
+    """Single queries per second, by number of clients."""
     batch_rate: float | None = None
     batch_cpu_ms: float | None = None
 
 
 @dataclass
 class Contender:
-    """A running server that is ready to be searched with `ef`, filtered with `filtered_ef`, and what the rounds saw."""
+    """A searchable server, its `ef` with and without the filter, and its results so far."""
 
     name: str
     server: Server
@@ -53,16 +53,16 @@ class Contender:
     answers: list[Ints] = field(default_factory=list)
     filtered_answers: list[Ints] = field(default_factory=list)
     fault: str | None = None
-    """Why it takes no further part."""
+    """The error that removed it from the rounds."""
 
     def ask(self, size_below: int | None = None, *, with_fields: bool = False) -> client.Ask:
-        """A way of asking this server."""
+        """Return the search options for this server."""
         ef = self.ef if size_below is None else self.filtered_ef
         return client.Ask(self.client, ef, size_below, with_fields)
 
 
 class Ratio(msgspec.Struct, frozen=True):
-    """Of one measure of Elanus to that of another server, over the rounds."""
+    """The ratio of one of Elanus's measures to another server's, over the rounds."""
 
     name: str
     low: float
@@ -71,7 +71,7 @@ class Ratio(msgspec.Struct, frozen=True):
 
 
 def play(contenders: Sequence[Contender], data: Dataset, queries_file: Path, spans_s: Sequence[float]) -> None:
-    """One round for each span, which is that of the client groups. Each timed query is asked in one round."""
+    """Run one round for each throughput duration in `spans_s`. Each timed query is used in one round."""
     plain = np.array_split(data.queries[data.timed], len(spans_s))
     filtered = np.array_split(data.queries[data.filtered], len(spans_s))
     with ExitStack() as stack:
@@ -115,7 +115,7 @@ def _search(
 
 
 def _search_in_calls(one: Contender, queries: Floats, span_s: float) -> tuple[float, float]:
-    """Queries a second and CPU ms a query in calls of 1000, for about `span_s`; one call more comes first, untimed."""
+    """Return queries per second and CPU ms per query in calls of 1,000, after one untimed call."""
     if len(queries) < CALL_QUERIES:
         queries = np.resize(queries, (CALL_QUERIES, queries.shape[1]))
     server, run = one.server, one.asker.run
@@ -128,7 +128,7 @@ def _search_in_calls(one: Contender, queries: Floats, span_s: float) -> tuple[fl
 
 
 def figures(one: Contender, data: Dataset, *, judged: bool) -> dict[str, float | int | None]:
-    """The rounds' figures as `measure.Measures` has them: percentiles over all queries, medians over the rounds."""
+    """Return the fields of `measure.Measures`: percentiles over all queries, and medians over the rounds."""
     if not one.rounds:
         return {}
     seconds = np.concatenate(one.seconds)
@@ -160,7 +160,7 @@ def _median(one: Contender, name: str) -> float | None:
 
 
 def ratios(ours: Contender, theirs: Contender) -> tuple[Ratio, ...]:
-    """Ours to theirs, measure by measure, over the rounds that both played."""
+    """Return our ratio to theirs for each measure, over the rounds that both completed."""
     pairs = list(zip(ours.rounds, theirs.rounds, strict=False))
     if not pairs:
         return ()

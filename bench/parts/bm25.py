@@ -1,9 +1,9 @@
-"""Texts beside tantivy's BM25 and bm25s, on the same documents and queries: ``python -m bench.parts.bm25``.
+"""BM25 search compared with tantivy and bm25s on the same documents and queries: `make bench PART=bm25`.
 
-A document is three descriptions of Debian packages, drawn at random from a fixed seed; a query is some different words
-of one document. Elanus answers through its engine: the calls of a proxy, with all roles in this process, rows durable
-in the log, flushed and indexed, in one segment, as tantivy has them. Each system searches for the best ten, one query
-at a time; what counts is the processor time of the process. Needs tantivy and bm25s: ``pip install 'elanus[bench]'``.
+A document is three random descriptions of Debian packages, and a query is several distinct words of one document.
+Elanus runs with all roles in this process and is called through its proxy. Its rows are durable, flushed and indexed in
+one segment, like tantivy's. Each system finds the top ten, one query at a time, and the process's CPU time is measured.
+Needs `pip install 'elanus[bench]'`.
 """
 
 from __future__ import annotations
@@ -36,11 +36,10 @@ MIXED = 3
 WORD = re.compile(r"[^\W_]+")
 
 Ask = Callable[[str], Awaitable[np.ndarray]]
-"""Answers a query with the scores of the best."""
+"""A function from a query to its top scores."""
 
 
 def documents(count: int) -> list[str]:
-    """The documents."""
     with as_file(files("elanus.app").joinpath("sample", "packages.parquet")) as path:
         sentences = pyarrow.parquet.read_table(path, columns=["description"])["description"].to_pylist()
     drawn = np.random.default_rng(1).integers(0, len(sentences), (count, MIXED)).tolist()
@@ -48,7 +47,7 @@ def documents(count: int) -> list[str]:
 
 
 def queries(texts: Sequence[str], terms: int) -> list[str]:
-    """Words of documents that have enough different ones."""
+    """Return queries of `terms` distinct words, each drawn from one document."""
     random, found = np.random.default_rng(terms), list[str]()
     while len(found) < QUERIES:
         words = sorted(set(WORD.findall(texts[int(random.integers(len(texts)))].lower())))
@@ -58,7 +57,7 @@ def queries(texts: Sequence[str], terms: int) -> list[str]:
 
 
 async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], Awaitable[None]]]:
-    """What asks a collection of the texts, and what ends its process."""
+    """Index the texts in Elanus. Return a search function and a function that stops it."""
     from elanus.index.compiled.postings import best_rows
     from elanus.model.columns import Column
     from elanus.model.requests import CreateCollectionRequest, IncomingField, InsertRequest, SearchRequest
@@ -99,14 +98,14 @@ async def elanus(texts: Sequence[str], folder: str) -> tuple[Ask, Callable[[], A
         )
         return (await world.proxy.search(request)).scores
 
-    while not best_rows.is_ready:  # once per installation it is compiled, for seconds
+    while not best_rows.is_ready:  # The kernel is compiled once per installation.
         await ask(texts[0])
         await world.sleep(0.1)
     return ask, world.stop
 
 
 def tantivy_index(texts: Sequence[str], schema: Any, folder: str) -> Any:
-    """What searches an index of one segment on disk, whose field `body` has the texts."""
+    """Index the texts as the field `body` of one segment on disk, and return a searcher."""
     import tantivy
 
     index = tantivy.Index(schema, folder)
@@ -120,7 +119,7 @@ def tantivy_index(texts: Sequence[str], schema: Any, folder: str) -> Any:
 
 
 def tantivy(texts: Sequence[str], folder: str) -> Ask:
-    """Of words in lower case."""
+    """Index the texts in tantivy, and return a search function for lower-case words."""
     import tantivy
 
     builder = tantivy.SchemaBuilder()
@@ -140,7 +139,7 @@ def tantivy(texts: Sequence[str], folder: str) -> Ask:
 
 
 def bm25s(texts: Sequence[str]) -> Ask:
-    """Its scores are made when texts are indexed, so that none can be added or deleted."""
+    """Index the texts in bm25s, which precomputes scores and so supports no inserts or deletes."""
     import bm25s
 
     def words_of(some: list[str]) -> Any:
@@ -156,7 +155,7 @@ def bm25s(texts: Sequence[str]) -> Ask:
 
 
 async def _cpu_ms(systems: Mapping[str, Ask], asked: Sequence[str]) -> dict[str, float]:
-    """By query, the best of each system's rounds, which take turns: so all meet the same other work of the machine."""
+    """Return each system's best CPU ms per query. The systems take turns, so all see the same machine load."""
     best = dict.fromkeys(systems, float("inf"))
     for _ in range(ROUNDS):
         for name, ask in systems.items():
@@ -168,7 +167,7 @@ async def _cpu_ms(systems: Mapping[str, Ask], asked: Sequence[str]) -> dict[str,
 
 
 async def measure(count: int, folder: str) -> bool:
-    """Print what making and asking takes; whether Elanus answers as fast as tantivy."""
+    """Print the indexing and query rates. Return whether Elanus searches as fast as tantivy."""
     texts = documents(count)
     began_s = time.process_time()
     ours, stop = await elanus(texts, folder)
@@ -179,14 +178,14 @@ async def measure(count: int, folder: str) -> bool:
         systems[name] = tantivy(texts, tempfile.mkdtemp(dir=folder)) if name == "tantivy" else bm25s(texts)
         made_s[name] = time.process_time() - began_s
     sys.stdout.write(f"{count} documents: " + _figures({n: count / s for n, s in made_s.items()}, "documents/s") + "\n")
-    # What other systems hold in this process is no work for Python's collector while Elanus is asked.
+    # Keep the other systems' objects out of garbage collections during Elanus's queries.
     gc.collect()
     gc.freeze()
     met = True
     for terms in TERM_COUNTS:
         asked = queries(texts, terms)
         for one in asked[:20]:
-            # tantivy keeps lengths in one byte each, and so is off by some percent.
+            # tantivy stores each length in one byte, so its scores are off by a few percent.
             np.testing.assert_allclose(await ours(one), await systems["tantivy"](one), rtol=0.1)
         ms = await _cpu_ms(systems, asked)
         sys.stdout.write(
@@ -202,7 +201,7 @@ def _figures(values: dict[str, float], unit: str) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """0 if Elanus answers at least as fast as tantivy."""
+    """Return 0 if Elanus searches at least as fast as tantivy."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.bm25", description=__doc__.splitlines()[0])
     parser.add_argument("--rows", type=int, nargs="+", default=[50_000, 500_000])
     options = parser.parse_args(arguments)

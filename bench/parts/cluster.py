@@ -1,10 +1,10 @@
-"""What a cluster costs: queries/s and rows/s with 1 and 2 query and streaming processes, processor time by role.
+"""Throughput and CPU time by role of clusters with one or two query and streaming nodes.
 
-    python -m bench.parts.cluster [--rows N] [--dim D] [--seconds S]
+  python -m bench.parts.cluster [--rows N] [--dim D] [--seconds S]
 
-Each shape is an `elanus up` of its own (its own etcd, objects in a local folder). Clients are processes. The processor
-time by role, from `elanus status`, is what the model in docs/scaling.md is made from; on a machine with two cores the
-rates themselves end where the clients and the roles share them.
+Each shape is a separate `elanus up` with its own etcd and a local object store. Clients are processes. The CPU time by
+role, from `elanus status`, is the input of `models/scaling.py`. On two cores, throughput is limited by clients and
+roles sharing them.
 """
 
 from __future__ import annotations
@@ -53,13 +53,13 @@ class Shape:
         self.meta = _found(r"metadata on (\S+),", text)
 
     def nodes(self) -> list[dict[str, Any]]:
-        """What `elanus status` tells of each process."""
+        """Return each process's entry in `elanus status`."""
         words = [sys.executable, "-m", "elanus", "status", "--json", "--meta", self.meta]
         report = json.loads(subprocess.run(words, capture_output=True, text=True, check=True).stdout)
         return list(report["nodes"])
 
     def cpu_s(self) -> dict[str, float]:
-        """Processor time so far, by role."""
+        """Return the CPU seconds so far, by role."""
         used: dict[str, float] = defaultdict(float)
         for node in self.nodes():
             used[node["record"]["role"]] += node["process"]["cpu_s"]
@@ -74,7 +74,7 @@ def _found(pattern: str, text: str) -> str:
 
 @contextmanager
 def shape(query: int, streaming: int, data: int = 1, settings: Sequence[str] = ()) -> Iterator[Shape]:
-    """A cluster of that shape, ended afterwards; `settings` as `--set` takes them."""
+    """Yield a running cluster of this shape. `settings` are arguments of `--set`."""
     with tempfile.TemporaryDirectory(prefix="elanus-scaling-", dir=Path.cwd()) as folder:
         made = Shape(Path(folder), query, streaming, data, settings)
         try:
@@ -110,7 +110,7 @@ def _search(uri: str, dim: int, seconds: float, together: Barrier, done: Synchro
 
 
 def _all(target: object, calls: list[tuple[object, ...]]) -> float:
-    """Run the calls in processes of their own; the seconds it took."""
+    """Run each call in its own process, and return the elapsed seconds."""
     context = multiprocessing.get_context("spawn")
     processes = [context.Process(target=target, args=arguments) for arguments in calls]  # type: ignore[arg-type]
     started = time.perf_counter()
@@ -129,7 +129,7 @@ def _row(name: str, rate: float, unit: str, count: int, before: dict[str, float]
 
 
 def measure(query: int, streaming: int, options: argparse.Namespace) -> None:
-    """Insert, then search, on one shape."""
+    """Measure inserts, then searches, on one shape."""
     from pymilvus import MilvusClient
 
     with shape(query, streaming) as cluster:
@@ -157,7 +157,7 @@ def measure(query: int, streaming: int, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """All shapes, one after the other."""
+    """Measure every shape."""
     parser = argparse.ArgumentParser(
         prog="python -m bench.parts.cluster", description=__doc__.splitlines()[0] if __doc__ else ""
     )

@@ -1,9 +1,9 @@
-"""DISKANN on more vectors than the searching process may hold in memory: ``python -m bench.parts.diskann``.
+"""DISKANN on more vectors than fit in the searching process's memory: `make bench PART=diskann`.
 
-Makes clustered vectors (600 MB unless told otherwise), builds the index in one process, as a data node does, and
-searches it in another whose resident growth over its idle state is measured. That process runs in a memory cgroup of
-its idle size plus a quarter of the data where the machine lets us make one, so that the page cache counts as well; the
-file's pages are dropped before the search. Reads are counted by the door that does them.
+Generates clustered vectors (600 MB by default), builds the index in one process, and searches it in another, whose
+growth in resident memory is measured. Where possible, that process runs in a memory cgroup of its idle size plus a
+quarter of the data, so that the page cache counts too. The file's cached pages are dropped before the search. The file
+handle counts the reads.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CGROUPS = (
 
 
 def make(folder: Path, rows: int, dimension: int) -> None:
-    """Vectors, queries and the true neighbours, unless they are there."""
+    """Write the vectors, the queries and the true neighbours, unless they exist."""
     if (folder / "truth.npy").exists():
         return
     random = np.random.default_rng(7)
@@ -62,7 +62,7 @@ def make(folder: Path, rows: int, dimension: int) -> None:
 
 
 def build(folder: Path, threads: int) -> dict[str, Any]:
-    """Build the index file of the vectors; in a process of its own."""
+    """Build the index file. Runs in a child process."""
     from elanus.index import registry
     from elanus.model.schema import FieldSchema
     from elanus.model.types import DataType
@@ -80,7 +80,7 @@ def build(folder: Path, threads: int) -> dict[str, Any]:
 
 
 def limited(extra_bytes: int) -> str:
-    """Put this process into a memory cgroup of its size now and `extra_bytes`; says what came of it."""
+    """Move this process into a memory cgroup of its current size plus `extra_bytes`, and describe the outcome."""
     limit = resident()["VmRSS"] + extra_bytes
     for base, knob in CGROUPS:
         own = base / f"elanus-bench-{os.getpid()}"
@@ -95,7 +95,7 @@ def limited(extra_bytes: int) -> str:
 
 
 def search(folder: Path, list_size: int) -> dict[str, Any]:
-    """Search the file one query at a time; in a process of its own."""
+    """Search the index one query at a time. Runs in a child process."""
     from elanus.base.runtime.posix_files import PosixFiles
     from elanus.index import registry
 
@@ -152,7 +152,7 @@ def _child(step: str, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print the figures; 0 if recall and growth are as they should be."""
+    """Print the figures. Return 0 if recall and memory growth meet their goals."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.diskann", description=__doc__.splitlines()[0])
     parser.add_argument("--rows", type=int, default=200_000)
     parser.add_argument("--dim", type=int, default=768)

@@ -1,9 +1,8 @@
-"""Filters over one million rows beside DuckDB and pyarrow on the same columns: `python -m bench.parts.filters`.
+"""Filters over a million rows, compared with DuckDB and pyarrow: `make bench PART=filters`.
 
-Each filter is timed in one thread three ways: the first evaluation over a sealed segment by the product's own path (row
-mask and cache, files mapped), the second one with nothing changed, and the fastest of what DuckDB (a table of its own,
-rows out) and pyarrow (its compute functions) need. These are CPU times of this process: what else the machine does
-does not count. With `--server` also `count(*)` through a server, first and second, by the clock.
+Each filter's CPU time is measured on one thread in three ways: its first evaluation on a sealed segment, a repeat that
+hits the mask cache, and the faster of DuckDB (on its own table, returning rows) and pyarrow's compute functions.
+`--server` also measures the latency of a first and a repeated `count(*)` through a server.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ SCHEMA = CollectionSchema(
 
 
 class Case(NamedTuple):
-    """A filter, the same as SQL, and (where it has one) as a function of pyarrow."""
+    """A filter, its SQL form, and its pyarrow form if it has one."""
 
     name: str
     text: str
@@ -64,7 +63,7 @@ class Case(NamedTuple):
 
 
 class Figures(NamedTuple):
-    """Milliseconds."""
+    """One filter's times in milliseconds, and its number of matches."""
 
     first: float
     again: float
@@ -74,7 +73,7 @@ class Figures(NamedTuple):
 
     @property
     def other(self) -> float:
-        """The faster of the two."""
+        """The faster of DuckDB's and pyarrow's times."""
         return self.duckdb if self.arrow is None else min(self.duckdb, self.arrow)
 
     @property
@@ -84,7 +83,7 @@ class Figures(NamedTuple):
 
 
 class Chance:
-    """Nothing here samples."""
+    """A stub source of randomness; no filter here samples."""
 
     def token(self) -> str:
         return ""
@@ -97,7 +96,7 @@ class Chance:
 
 
 def made_columns(row_count: int) -> dict[str, Any]:
-    """The same columns on every run."""
+    """Return seeded random columns."""
     chance = np.random.default_rng(7)
     words = pa.array([f"{chr(97 + number % 26)}{number:06d}-package" for number in range(50_000)], pa.large_string())
     numbers = chance.integers(0, 1000, row_count).tolist()
@@ -117,7 +116,7 @@ def made_columns(row_count: int) -> dict[str, Any]:
 
 
 def made_cases() -> list[Case]:
-    """The five filters."""
+    """Return the five filters."""
     wanted = sorted(random.Random(3).sample(range(1_000_000), 100))
     listed = ", ".join(map(str, wanted))
     return [
@@ -130,32 +129,32 @@ def made_cases() -> list[Case]:
 
 
 def sealed_file(columns: dict[str, Any], schema: CollectionSchema = SCHEMA) -> memoryview:
-    """The rows as the file of a sealed segment."""
+    """Encode the rows as a sealed segment's scalar file."""
     count = len(columns["id"])
     batch = Batch(count, {field.field_id: Column(columns[field.name]) for field in schema.fields})
     return memoryview(encode_segment(SegmentData(batch, np.full(count, 10, np.uint64), None), schema).scalars)
 
 
 def opened(file: memoryview, row_count: int, schema: CollectionSchema = SCHEMA) -> SealedSegment:
-    """The segment as it was just loaded."""
+    """Return a freshly loaded segment."""
     entry = SegmentEntry(1, 1, row_count, 0, ORIGIN, 10, 10, FileRef("scalars", len(file), 0))
     return SealedSegment(entry, schema, HeldFile(ScalarFile(file, "scalars")), {})
 
 
 def milliseconds(call: Callable[[], Any], clock: Callable[[], float] = time.process_time) -> float:
-    """One call."""
+    """Time one call."""
     started = clock()
     call()
     return (clock() - started) * 1000
 
 
 def best(call: Callable[[], Any], clock: Callable[[], float] = time.process_time) -> float:
-    """The fastest of several calls."""
+    """Return the fastest of several calls' times."""
     return min(milliseconds(call, clock) for _ in range(ROUNDS))
 
 
 def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
-    """Every way's time of every filter, and that all agree on the number of rows."""
+    """Time every filter in every way, and check that Elanus and DuckDB match the same number of rows."""
     import duckdb
 
     pa.set_cpu_count(1)
@@ -170,7 +169,7 @@ def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
         filter_ = parse_filter(case.text, SCHEMA)
         firsts, agains, hits = [], [], 0
         for _ in range(ROUNDS):
-            # A segment of its own each time: the column is read, nothing else is known of it.
+            # Use a new segment each time, with the column decoded and nothing else cached.
             segment = opened(file, len(columns["id"]))
             for field_id in filter_.field_ids:
                 segment.column(field_id)
@@ -196,7 +195,7 @@ def measured(columns: dict[str, Any], cases: list[Case]) -> dict[str, Figures]:
 
 
 def through_server(columns: dict[str, Any], cases: list[Case]) -> dict[str, tuple[float, float]]:
-    """`count(*)` by pymilvus over a flushed collection: the first time and the best of the next ones."""
+    """Time `count(*)` through pymilvus on a flushed collection: the first call, and the best later one."""
     with tempfile.TemporaryDirectory() as folder:
         launch = SERVERS["elanus"].launch(Path(folder))
         with launch.start() as server:
@@ -214,7 +213,7 @@ def through_server(columns: dict[str, Any], cases: list[Case]) -> dict[str, tupl
 
 
 def connected(server: Server, port: int) -> Any:
-    """A client, once the server answers."""
+    """Return a client once the server responds."""
     from pymilvus import MilvusClient
     from pymilvus.exceptions import MilvusException
 
@@ -227,7 +226,7 @@ def connected(server: Server, port: int) -> Any:
 
 
 def fill(client: Any, columns: dict[str, Any]) -> None:
-    """All rows sent and flushed."""
+    """Insert and flush all rows."""
     from pymilvus import DataType as Types
 
     schema = client.create_schema()
@@ -248,7 +247,7 @@ def fill(client: Any, columns: dict[str, Any]) -> None:
 
 
 def report(found: dict[str, Figures], served: dict[str, tuple[float, float]]) -> str:
-    """One line a filter; ratios are to the faster of DuckDB and pyarrow, and of the second time to the first."""
+    """Format one line per filter, with its ratio to the faster library and the ratio of repeat to first time."""
     lines = ["filter           first ms  again ms   duckdb    arrow   ratio   again     rows"]
     for name, one in found.items():
         arrow = "-" if one.arrow is None else f"{one.arrow:.2f}"
@@ -262,7 +261,7 @@ def report(found: dict[str, Figures], served: dict[str, tuple[float, float]]) ->
 
 
 def main() -> None:
-    """Measure and print; exit 1 where a goal is missed."""
+    """Measure and print. Exit with 1 if a goal is missed."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.filters", description=__doc__.partition("\n")[0])
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--server", action="store_true", help="also count(*) through a server (minutes: rows are sent)")

@@ -1,9 +1,8 @@
-"""What it costs to import a Parquet file, for files of two sizes: `python -m bench.parts.imports`.
+"""The cost of importing Parquet files of two sizes: `make bench PART=imports`.
 
-Both ways are taken: an import job of Milvus's, for a file beside the server, and the command `elanus import`. Told are
-rows a second, the most memory that server and command held (files that they map aside, as the kernel may take those
-pages back at any time), and, with `--index`, the time until every row is indexed, beside that of faiss's bare graph.
-From the first size to the last, time and memory may grow a tenth faster than the rows.
+Measures both a bulk import job and `elanus import`. Reports rows per second and the peak anonymous memory of the server
+and the command. `--index` adds the time until all rows are indexed, compared with a bare faiss build. From the first
+size to the last, time and memory may grow at most a tenth faster than the rows.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ NAME = "imported"
 
 
 class Cost(NamedTuple):
-    """Of one import. `ready_s`: from its beginning until everything is indexed, nan where that was not waited for."""
+    """The cost of one import. `ready_s` is the time until all rows are indexed, or NaN without `--index`."""
 
     import_s: float
     ready_s: float
@@ -47,7 +46,7 @@ class Cost(NamedTuple):
 
 
 def write_file(path: Path, rows: int, dimension: int) -> None:
-    """Keys, texts and vectors, a group of rows at a time."""
+    """Write keys, texts and vectors, one row group at a time."""
     random = np.random.default_rng(7)
     kinds = pa.schema([("id", pa.int64()), ("text", pa.string()), ("vector", pa.list_(pa.float32(), dimension))])
     with pq.ParquetWriter(path, kinds) as writer:
@@ -60,7 +59,7 @@ def write_file(path: Path, rows: int, dimension: int) -> None:
 
 
 def by_job(url: str, folder: Path, dimension: int) -> Callable[[], float | None]:
-    """An import job; the file is beside the server."""
+    """Start a bulk import of the file in the server's store."""
     client = MilvusClient(url, timeout=CALL_S_MAX)
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
@@ -79,7 +78,7 @@ def by_job(url: str, folder: Path, dimension: int) -> Callable[[], float | None]
 
 
 def by_command(url: str, folder: Path, dimension: int) -> Callable[[], float | None]:
-    """`elanus import`, which makes the collection, too."""
+    """Start `elanus import`, which also creates the collection."""
     arguments = ("import", str(folder / "data/objects/import" / f"{NAME}.parquet"), "--to", url, "--into", NAME)
     said = (folder / "import.log").open("w")
     command = subprocess.Popen((sys.executable, "-m", "elanus", *arguments, "--yes"), stdout=said, stderr=said)
@@ -93,7 +92,7 @@ def by_command(url: str, folder: Path, dimension: int) -> Callable[[], float | N
 
 
 WAYS = {"job": by_job, "command": by_command}
-"""Each begins an import and gives what tells the memory of whoever imports, MiB, and None once that is over."""
+"""Each starts an import and returns a function that gives the importer's memory in MiB, or None once it is done."""
 
 
 def measure(folder: Path, way: str, rows: int, dimension: int, *, index: bool) -> Cost:
@@ -119,7 +118,7 @@ def measure(folder: Path, way: str, rows: int, dimension: int, *, index: bool) -
 
 
 def make_ready(url: str, rows: int, server: Server) -> float:
-    """Have all rows indexed; the most memory that the server held meanwhile, MiB."""
+    """Index all rows, and return the server's peak memory meanwhile in MiB."""
     client, server_mib = MilvusClient(url, timeout=CALL_S_MAX), 0.0
     if not client.list_indexes(NAME, "vector"):
         params = client.prepare_index_params()
@@ -136,7 +135,7 @@ def make_ready(url: str, rows: int, server: Server) -> float:
 
 
 def main() -> int:
-    """Measure each size each way; 1 where time or memory grows too fast."""
+    """Measure each size in each way. Return 1 if time or memory grows too fast."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.imports")
     parser.add_argument("--rows", type=int, nargs="+", default=[100_000, 1_000_000])
     parser.add_argument("--dimension", type=int, default=384)

@@ -1,13 +1,12 @@
-"""Every vector index in process, beside the bare library: `python -m bench.parts.indexes`.
+"""Every vector index type in process, compared with bare faiss: `make bench PART=indexes`.
 
-One thread, one query a call, over unit vectors by cosine (binary indexes: over the signs of their numbers by Hamming
-distance). Times are CPU times: of the searching thread, and of the whole process for builds. *Ours* is what a node does
-for one segment: `plan.search_planned` over a mapped file and the vectors. *Bare* is the index that faiss makes of
-the same parameters, searched directly, with faiss's own refinement by the vectors where ours refines. Builds use all
-cores. Memory is what a process grows by when it maps the file and searches.
+Searches use one thread and one query per call, on unit vectors with cosine similarity; binary indexes use the Hamming
+distance of the signs. Times are CPU times, of the searching thread or, for builds on all cores, of the process. Elanus
+runs `search_planned` on a mapped file, as a node does for one segment. faiss builds an index with the same parameters,
+and refines wherever Elanus does. Memory is the process's growth from mapping and searching the file.
 
-Written are a table, JSON, and one picture of recall against queries per second. With `--indexes` some are measured, and
-shown beside what an earlier run over as many rows measured of the others.
+Writes a table, JSON, and a plot of recall against queries per second. `--indexes` measures only some types, and shows
+the others from an earlier run with the same number of rows.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ CORES = len(os.sched_getaffinity(0))
 ROWS = 30_000
 QUERIES = 300
 SHARES = (0.01, 0.1)
-"""Passing shares of the filtered searches, at the strongest effort."""
+"""Selectivities of the filtered searches, which use the widest search parameters."""
 
 EFS = [{"ef": ef} for ef in (10, 24, 48, 96, 192)]
 NPROBES = [{"nprobe": nprobe} for nprobe in (1, 2, 4, 8, 16, 32, 64)]
@@ -55,7 +54,7 @@ LISTS = {"nlist": 256}
 
 
 class Point(msgspec.Struct):
-    """One effort: what was asked, and what came of it; bare figures where the library has such an index."""
+    """The result for one set of search parameters, with faiss's if it has such an index."""
 
     params: dict[str, Any]
     recall: float
@@ -65,12 +64,12 @@ class Point(msgspec.Struct):
 
     @property
     def ratio(self) -> float | None:
-        """Queries per second over those of the bare library."""
+        """Queries per second relative to bare faiss."""
         return None if self.bare_rate is None else self.rate / self.bare_rate
 
 
 class Figures(msgspec.Struct):
-    """One index."""
+    """The results of one index type."""
 
     name: str
     build_s: float
@@ -83,7 +82,7 @@ class Figures(msgspec.Struct):
 
 @dataclass(frozen=True)
 class Entry:
-    """An index to be measured: its definition, the efforts to try, and how faiss makes and searches the same."""
+    """An index to measure: its definition, the search parameters to try, and the faiss equivalent."""
 
     name: str
     params: Mapping[str, Any]
@@ -93,7 +92,7 @@ class Entry:
 
     @property
     def index_type(self) -> str:
-        """The type that is defined; one that takes floats and bits is measured with both."""
+        """The index type. HNSW has two entries, for float and binary vectors."""
         return "HNSW" if self.name == "BIN_HNSW" else self.name
 
 
@@ -135,7 +134,7 @@ def _rabitq(d: int) -> Any:
 
 
 def entries() -> Iterator[Entry]:
-    """All of them."""
+    """Yield every index to measure."""
     ip, quantizer = faiss.METRIC_INNER_PRODUCT, faiss.IndexFlatIP
     eight, nlist, m = faiss.ScalarQuantizer.QT_8bit, LISTS["nlist"], 48
     refined = {"refine": "true", "refine_type": "FP32"}
@@ -183,7 +182,7 @@ def entries() -> Iterator[Entry]:
 
 
 class World:
-    """The data as one kind of index sees them, and their exact answers."""
+    """The data as float or binary vectors, with the exact results."""
 
     def __init__(self, data: Dataset, is_binary: bool) -> None:
         self.is_binary = is_binary
@@ -197,12 +196,12 @@ class World:
         self.masks = {share: random.random(len(self.values)) < share for share in SHARES}
 
     def worst_scores(self, keep: Bools | None = None) -> np.ndarray:
-        """The k-th best score of each query: an answer as good is a right one."""
+        """Return each query's k-th best score. A hit that scores as well counts as correct."""
         mask = None if keep is None else RowMask.of(keep)
         return search_planned(None, self.column, VectorSearch(self.queries, K, self.metric), mask).scores[:, -1]
 
     def recall(self, rows: np.ndarray, worst: np.ndarray) -> float:
-        """Share of places filled by rows at least as good as the k-th best."""
+        """Return the share of hits that are at least as good as the k-th best."""
         if self.is_binary:
             own = np.bitwise_count(self.values[rows] ^ self.queries[:, None]).sum(axis=2)
             return float(((own <= worst[:, None]) & (rows >= 0)).mean())
@@ -211,8 +210,7 @@ class World:
 
 
 def _timed(search: Callable[[np.ndarray], np.ndarray], queries: np.ndarray) -> tuple[np.ndarray, float]:
-    """Rows of all queries, asked one by one, and queries per second of this thread's CPU time, which a busy machine
-    stretches little; asked twice, the better time counts."""
+    """Run the queries one by one, twice. Return their rows and the better rate per second of thread CPU time."""
     best = float("inf")
     for _ in range(2):
         began_s = time.thread_time()
@@ -227,7 +225,7 @@ def _resident_bytes() -> int:
 
 
 def measure(entry: Entry, world: World) -> Figures:
-    """Ours, then bare."""
+    """Measure Elanus's index, then faiss's."""
     data_type = DataType.BINARY_VECTOR if world.is_binary else DataType.FLOAT_VECTOR
     field = FieldSchema(100, "v", data_type, type_params={"dim": str(world.dimension)})
     given = {"index_type": entry.index_type, "metric_type": str(world.metric)}
@@ -298,7 +296,7 @@ def _bare(entry: Entry, world: World, found: Figures) -> None:
 
 
 def table(found: list[Figures], rows: int, dimension: int) -> str:
-    """The figures as text: of each index every effort, filters and build in the first line."""
+    """Format one line per set of search parameters. An index's first line adds its build and filter results."""
     lines = [
         f"{rows} rows x {dimension}, one thread, one query a call, k = {K}, CPU time; x = q/s over bare faiss's",
         f"{'index':<13}{'effort':<34}{'recall':>7}{'q/s':>8}{'bare':>7}{'q/s':>8}{'x':>6}"
@@ -321,7 +319,7 @@ def table(found: list[Figures], rows: int, dimension: int) -> str:
 
 
 def draw(found: list[Figures], path: Path, heading: str) -> bool:
-    """Recall against queries per second of all in one picture; False when matplotlib is not installed."""
+    """Plot recall against queries per second. Return False if matplotlib is not installed."""
     try:
         import matplotlib
     except ModuleNotFoundError:
@@ -349,7 +347,7 @@ def draw(found: list[Figures], path: Path, heading: str) -> bool:
 
 
 class Choice(NamedTuple):
-    """What a run measures: indexes of these `names` (none: all), in worlds of `data` as floats (False) and as bits."""
+    """The options of a run: the index `names` (empty for all), and the data as floats (False) and bits (True)."""
 
     names: frozenset[str]
     out: Path
@@ -357,16 +355,16 @@ class Choice(NamedTuple):
     worlds: dict[bool, World]
 
     def takes(self, entry: Entry) -> bool:
-        """Whether the index is to be measured."""
+        """Return whether to measure this index."""
         return not self.names or entry.name in self.names
 
     def world(self, entry: Entry) -> World:
-        """The data for that index."""
+        """Return the data for this index."""
         return self.worlds[entry.name.startswith("BIN")]
 
 
 def choice(prog: str, description: str) -> Choice:
-    """From the command line; makes the folder of results."""
+    """Parse the command line and create the results directory."""
     parser = argparse.ArgumentParser(prog=f"python -m {prog}", description=description)
     parser.add_argument("--rows", type=int, default=ROWS)
     parser.add_argument("--indexes", default="", help="comma-separated choice; all by default")
@@ -380,12 +378,12 @@ def choice(prog: str, description: str) -> Choice:
 
 
 def earlier(kept: Path, kind: type[T]) -> list[T]:
-    """What earlier runs measured of the same rows."""
+    """Return the results of earlier runs with the same number of rows."""
     return msgspec.json.decode(kept.read_bytes(), type=list[kind]) if kept.exists() else []  # type: ignore[valid-type]
 
 
 def main() -> int:
-    """Measure what was chosen."""
+    """Measure the chosen indexes."""
     chosen = choice("bench.parts.indexes", "Every vector index beside faiss.")
     vectors = chosen.data.vectors
     kept = chosen.out / f"indexes-{len(vectors)}.json"

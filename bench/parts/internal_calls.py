@@ -1,9 +1,9 @@
-"""What a call between roles costs: direct, through the codec, and over streams between two processes.
+"""The cost of a call between roles: direct, through the codec, and between two processes.
 
-    python -m bench.parts.internal_calls
+  python -m bench.parts.internal_calls
 
-The processor time of the caller holds on a busy machine, too. Small is `add(1)`; 3 MB are the columns of an insert
-(1000 rows of 768 floats), there and back.
+The caller's CPU time is reliable even on a busy machine. The small call is `add(1)`. The 3 MB call sends and receives
+the columns of an insert (1,000 rows of 768 floats).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def _serve(tell: Connection) -> None:
 
 
 async def _rate(call: Callable[[], Awaitable[object]], callers: int) -> tuple[float, float, float]:
-    """(calls a second, median milliseconds, the caller's processor milliseconds for each)."""
+    """Return calls per second, the median latency in ms, and the caller's CPU ms per call."""
     taken: list[float] = []
     used = time.process_time()
     end = time.perf_counter() + SECONDS
@@ -73,7 +73,7 @@ async def _measure(address: str) -> None:
 
 
 def main() -> None:
-    """Start the serving process, measure, end it."""
+    """Start the serving process, measure, and stop it."""
     context = multiprocessing.get_context("spawn")
     listen, tell = context.Pipe(duplex=False)
     process = context.Process(target=_serve, args=(tell,), daemon=True)

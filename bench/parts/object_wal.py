@@ -1,11 +1,11 @@
-"""The log on an object store beside the bare store, in one run: ``python -m bench.parts.object_wal``.
+"""The object store WAL compared with the bare store: `make bench PART=object_wal`.
 
-Without ``--store`` it starts a one-node Ceph gateway in memory (tools/one_node_radosgw.sh); else the store is reached
-as the server reaches it, by the usual environment variables. Three questions:
+Without `--store`, it starts a one-node Ceph gateway in memory. Otherwise credentials come from the usual environment
+variables. It measures:
 
-- Latency: appends that come one by one, each beside a put of the same bytes. Goal: mean acknowledgement <= 1.5 puts.
-- Bandwidth: many appends in flight, beside as many puts in flight as the store likes best. Goal: >= 70 %.
-- Recovery: opening and replaying a log of 10,000 slots, beside reading them one after another.
+- Latency: single appends against puts of the same bytes. Goal: a mean of at most 1.5 puts.
+- Bandwidth: concurrent appends against puts at the store's best concurrency. Goal: at least 70%.
+- Recovery: opening and replaying 10,000 slots against reading them sequentially.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ PARALLEL = (4, 8, 16)
 
 
 async def confirmed() -> None:
-    """Nobody else opens the log."""
+    """Confirm the term, which no other process contests."""
 
 
 async def latency(runtime: Runtime, store: ObjectStore, count: int) -> tuple[float, float]:
-    """Mean seconds of an acknowledgement and of a put, one after the other, with pauses."""
+    """Return the mean seconds of an append and of a put, measured alternately."""
     writer = await ObjectLog(runtime, store).open(PCHANNEL, 1, ORIGIN, confirmed)
     acks, puts = [], []
     for number in range(count):
@@ -62,7 +62,7 @@ async def timed(work: Awaitable[object]) -> float:
 
 
 async def bandwidth(runtime: Runtime, store: ObjectStore, seconds: float) -> tuple[float, dict[int, float]]:
-    """MB/s of appends of `LARGE_BYTES`, and of bare puts of full slots by how many are in flight. In turns."""
+    """Return the MB/s of large appends, and of bare puts of full slots by concurrency, measured alternately."""
     writer = await ObjectLog(runtime, store).open("elanus-dml_1", 1, ORIGIN, confirmed)
     data, slot = os.urandom(LARGE_BYTES), os.urandom(SLOT_BYTES)
     numbers = iter(range(1 << 30))
@@ -86,14 +86,14 @@ async def bandwidth(runtime: Runtime, store: ObjectStore, seconds: float) -> tup
 
 
 async def rate(work: Callable[[], Awaitable[int]], parallel: int, seconds: float) -> float:
-    """MB/s of so many workers."""
+    """Return the MB/s of `parallel` concurrent workers."""
     start_s = time.perf_counter()
     done = 0
 
     async def worker() -> None:
         nonlocal done
         while time.perf_counter() - start_s < seconds:
-            moved = await work()  # `done +=` around the await would lose what others add meanwhile
+            moved = await work()  # `done += await ...` would lose the other workers' additions.
             done += moved
 
     await asyncio.gather(*(worker() for _ in range(parallel)))
@@ -101,13 +101,13 @@ async def rate(work: Callable[[], Awaitable[int]], parallel: int, seconds: float
 
 
 async def forget(store: ObjectStore, prefix: str) -> None:
-    """The store may live in memory."""
+    """Delete the objects under a prefix, since the store may be in memory."""
     for key in await store.list(prefix):
         await store.delete(key)
 
 
 async def recovery(runtime: Runtime, store: ObjectStore, slots: int) -> tuple[float, float]:
-    """Seconds to open and replay so many slots, and of one get."""
+    """Return the seconds to open and replay `slots` slots, and the seconds of one get."""
     pchannel = "elanus-dml_2"
     await ObjectLog(runtime, store).open(pchannel, 1, ORIGIN, confirmed)
 
@@ -150,8 +150,8 @@ async def run(url: str, options: argparse.Namespace) -> None:
 
 
 def start_radosgw(folder: Path) -> str:
-    """A gateway with a bucket; its URL. Its processes are in `folder`/*.pid."""
-    import boto3  # of moto, in the development extra
+    """Start a gateway with a bucket and return its URL. Its process ids are in `folder`/*.pid."""
+    import boto3  # Installed with moto in the dev extra.
 
     ports = []
     for _ in range(2):
@@ -175,7 +175,7 @@ def start_radosgw(folder: Path) -> str:
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.parts.object_wal", description=__doc__)
     parser.add_argument("--store", help="URL of an empty store (default: a Ceph gateway of its own)")
-    # The gateway of its own holds 2 GiB, and gives back what is deleted late: when it is full, nothing answers.
+    # The local gateway holds 2 GiB and frees deleted objects late. Once full, it stops responding.
     parser.add_argument("--seconds", type=float, default=0.5, help="per measurement of bandwidth (%(default)s)")
     parser.add_argument("--count", type=int, default=400, help="appends for the latency (%(default)s)")
     parser.add_argument("--slots", type=int, default=10_000, help="slots to recover (%(default)s)")

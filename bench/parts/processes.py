@@ -1,12 +1,11 @@
-"""What each further process of a server adds: `python -m bench.parts.processes` (Linux, as root).
+"""How throughput grows with a server's processes: `make bench PART=processes` (Linux, as root).
 
-One store is served by one process, then by two, three and four, in rounds. Every one of them is held to the same small
-share of a core by a control group of its own, so that a small machine can tell what a large one would do, as long as
-clients and all shares fit into it. Many connections, which Linux deals out to the processes by chance, ask without
-pause.
+One store is served by one to four processes, in rounds. A cgroup limits each process to the same small share of a core,
+so that a small machine imitates a large one, provided that it has room for the clients too. Many connections, which
+Linux distributes randomly over the processes, search continuously.
 
-*Each adds*: searches a second beyond those of one process less, as a part of what one process does. Memory is that of
-all processes together, pages that they share counted once.
+*Each adds* is the gain over one process fewer, relative to a single process. Memory is the total of all processes, with
+shared pages counted once.
 """
 
 from __future__ import annotations
@@ -31,10 +30,10 @@ from bench.systems.milvus import Milvus
 
 COUNTS: Final = (1, 2, 3, 4)
 SHARE: Final = 0.1
-"""Of a core, for each process."""
+"""The share of a core for each process."""
 ROUNDS: Final = 3
 CONNECTIONS: Final = 16
-"""For each process."""
+"""Connections per process."""
 WARM_S: Final = 3.0
 SECONDS: Final = 8.0
 PERIOD_US: Final = 20_000
@@ -63,7 +62,7 @@ def main() -> None:
 
 @contextmanager
 def served(folder: Path, count: int) -> Iterator[tuple[Server, int]]:
-    """The store of the folder, by so many processes; and the port."""
+    """Serve the store with `count` processes. Yield the server and its port."""
     (port,) = free_ports(1)
     options = ("--data", str(folder / "data"), "--port", str(port), "--metrics-port", "-1", "--processes", str(count))
     with Server((sys.executable, "-m", "elanus", "serve", *options), folder / "server.log", {}, folder) as server:
@@ -72,25 +71,25 @@ def served(folder: Path, count: int) -> Iterator[tuple[Server, int]]:
 
 
 def serving(server: Server, count: int) -> list[int]:
-    """Ids of the processes that take calls: a server of several keeps one more, which only waits."""
+    """Return the ids of the serving processes. With several, their parent only supervises."""
     if count == 1:
         return [server.pid]
     end_s = time.monotonic() + START_S_MAX
     while len(found := psutil.Process(server.pid).children()) < count or not all(map(listens, found)):
         if time.monotonic() > end_s:
-            raise TimeoutError(f"{count} processes were to serve, and {len(found)} do")
+            raise TimeoutError(f"expected {count} serving processes, found {len(found)}")
         time.sleep(0.1)
     return [one.pid for one in found]
 
 
 def listens(process: psutil.Process) -> bool:
-    """Whether the process takes connections."""
+    """Return whether the process accepts connections."""
     return any(one.status == psutil.CONN_LISTEN for one in process.net_connections("tcp"))
 
 
 @contextmanager
 def held(name: str, pid: int, share: float) -> Iterator[None]:
-    """Give a process no more than this share of a core."""
+    """Limit a process to this share of a core."""
     quota = str(int(share * PERIOD_US))
     if (GROUPS / "cpu").is_dir():
         group, limits = GROUPS / "cpu" / name, {"cpu.cfs_period_us": str(PERIOD_US), "cpu.cfs_quota_us": quota}
@@ -109,7 +108,7 @@ def held(name: str, pid: int, share: float) -> Iterator[None]:
 
 
 def searches_s(port: int, call: Call, connections: int) -> float:
-    """Searches a second over so many connections at once."""
+    """Return the searches per second over concurrent connections."""
     counts = [0] * connections
     until_s = time.monotonic() + WARM_S + SECONDS
 
@@ -133,7 +132,7 @@ def searches_s(port: int, call: Call, connections: int) -> float:
 
 
 def print_table(rates: dict[int, float], memory: dict[int, float]) -> None:
-    """As it stands in docs/scaling.md."""
+    """Print the results as a Markdown table."""
     lines: Sequence[str] = [
         f"| processes, each {SHARE:.0%} of a core | searches a second | each adds | memory, MiB | each adds |",
         "|---|---|---|---|---|",

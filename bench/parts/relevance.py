@@ -1,16 +1,14 @@
-"""How relevant the answers to questions are, by meaning, by words and by both: ``python -m bench.parts.relevance``.
+"""The relevance of dense, full-text and hybrid search: `make bench PART=relevance`.
 
-The texts are descriptions of Debian packages, with vectors that a model made of them; the questions are the hundred
-that come with Elanus. Relevance needs no model: it is read off the tags that Debian's people gave each package, which
-no search sees. A package is as relevant as the words of the question that its tags hold, each weighing the more the
-fewer packages have it. Packages without tags, and questions of which no tag has a word, are left out. The measure is
-nDCG@10: the relevance of the first ten, discounted by the logarithm of their rank, as a share of the most that any ten
-could have (Järvelin and Kekäläinen, Cumulated gain-based evaluation of IR techniques). It compares words, which favours
-searches by words.
+The texts are descriptions of Debian packages with precomputed embeddings, and the questions are the hundred bundled
+ones. Relevance comes from the tags that Debian's contributors gave each package, which no search sees. It is the
+IDF-weighted share of the question's words that the tags contain. Untagged packages, and questions that match no tag,
+are skipped. The measure is nDCG@10 (Järvelin and Kekäläinen, Cumulated gain-based evaluation of IR techniques). Because
+relevance compares words, it favours full-text search.
 
-Elanus answers through its engine, as in `bm25`; vectors are searched exactly. Needs a Parquet file of packages
-with the columns description, tags and embedding: by default the whole archive's where it is, else the bundled sample,
-which holds mostly what searches by meaning find.
+Elanus runs in process, and searches vectors exactly. It needs a Parquet file with the columns description, tags and
+embedding: by default the whole archive if present, or else the bundled sample, which mostly holds what dense searches
+find.
 """
 
 from __future__ import annotations
@@ -46,7 +44,7 @@ from elanus.text.analyzer import make_analyzer
 
 K = 10
 DEPTH = 100
-"""Hits of each search from which a hybrid one chooses."""
+"""Hits per request of the hybrid search."""
 BATCH = 5000
 ENGLISH = '{"type": "english"}'
 COLUMNS = ["description", "tags", "embedding"]
@@ -54,7 +52,7 @@ COLUMNS = ["description", "tags", "embedding"]
 
 # --- the measure ----------------------------------------------------------------------------------------------------
 def words(texts: Sequence[str]) -> list[set[str]]:
-    """The stems of each text."""
+    """Return the stems of each text."""
     tokens = make_analyzer(ENGLISH).tokens([re.sub(r"[-:_]", " ", text) for text in texts])
     terms = tokens.terms.to_pylist()
     numbers = np.split(tokens.term_numbers, tokens.offsets[1:-1])
@@ -62,7 +60,7 @@ def words(texts: Sequence[str]) -> list[set[str]]:
 
 
 def relevance(questions: Sequence[str], tags: Sequence[str]) -> np.ndarray:
-    """How relevant each package is to each question (questions, packages), from 0 to 1."""
+    """Return the relevance of each package to each question, from 0 to 1, with shape (questions, packages)."""
     holders: dict[str, list[int]] = {}
     for package, held in enumerate(words(tags)):
         for word in held:
@@ -76,7 +74,7 @@ def relevance(questions: Sequence[str], tags: Sequence[str]) -> np.ndarray:
 
 
 def ndcg(relevances: np.ndarray, hits: np.ndarray) -> np.ndarray:
-    """Of each question, by its first K hits (questions, K)."""
+    """Return each question's nDCG from its hits, which have shape (questions, K)."""
     discounts = 1 / np.log2(np.arange(2, K + 2))
     gained = np.take_along_axis(relevances, hits, axis=1) @ discounts
     best = -np.sort(-relevances, axis=1)[:, :K] @ discounts
@@ -85,13 +83,13 @@ def ndcg(relevances: np.ndarray, hits: np.ndarray) -> np.ndarray:
 
 # --- searches -------------------------------------------------------------------------------------------------------
 def vectors(table: pa.Table) -> np.ndarray:
-    """The column `embedding`."""
+    """Return the column `embedding` as a matrix."""
     flat = table["embedding"].combine_chunks().flatten().to_numpy(zero_copy_only=False)
     return np.ascontiguousarray(flat.reshape(len(table), -1), np.float32)
 
 
 async def fill(world: World, packages: pa.Table) -> None:
-    """A collection whose key is the package's number."""
+    """Create and load a collection whose keys are the packages' positions."""
     made = vectors(packages)
     fields = (
         FieldSchema(0, "id", DataType.INT64, is_primary=True),
@@ -124,14 +122,14 @@ async def fill(world: World, packages: pa.Table) -> None:
 
 
 def search(field: str, queries: np.ndarray, limit: int) -> SearchRequest:
-    """All questions at once."""
+    """Return one request with all questions."""
     kind = DataType.VARCHAR if field == "words" else DataType.FLOAT_VECTOR
     params = {"anns_field": field, "topk": str(limit)}
     return SearchRequest(collection="c", queries=queries, query_type=kind, params=params, consistency=STRONG)
 
 
 def first(reply: SearchReply, question_count: int) -> np.ndarray:
-    """The first K hits of each question; a package that is relevant to none stands for those that are missing."""
+    """Return each question's first K hits. Missing hits are -1, which selects a relevance of zero."""
     found = np.full((question_count, K), -1)
     keys = np.split(np.asarray(reply.keys.values), np.cumsum(reply.counts)[:-1])
     for place, own in enumerate(keys):
@@ -140,7 +138,7 @@ def first(reply: SearchReply, question_count: int) -> np.ndarray:
 
 
 async def answers(packages: pa.Table, questions: pa.Table, folder: str) -> dict[str, np.ndarray]:
-    """The first hits by each way of searching."""
+    """Return the top hits of each kind of search."""
     world = World(RealBackend(folder), Options())
     await world.start()
     await fill(world, packages)
@@ -174,7 +172,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     packages = packages.filter(pc.greater(pc.list_value_length(packages["tags"]), 0))
     relevances = relevance(questions["text"].to_pylist(), [" ".join(tags) for tags in packages["tags"].to_pylist()])
     judged = np.flatnonzero(relevances.any(axis=1))
-    # The last column is that of the hits that are missing.
+    # The last column stands for missing hits.
     relevances = np.column_stack((relevances[judged], np.zeros(len(judged))))
     with tempfile.TemporaryDirectory(prefix="bench-relevance-") as folder:
         found = asyncio.run(answers(packages, questions.take(judged), folder))

@@ -1,9 +1,11 @@
-"""What a plain search costs the server, beside another commit's: `python -m bench.parts.search_cpu --beside FOLDER`.
+"""The server's cost of a plain search, compared with another commit's.
 
-FOLDER is the `src` of the other commit. Both servers run at once and are asked in rounds that alternate, since the
-speed of a machine drifts; of the ratio of each pair of rounds the median and the quartiles are told. Takes a minute and
-a half. `--transport grpc` lets this commit's server use gRPC's own. `--access` lets it control access; without
-`--beside` the other server is then this commit's, which does not.
+  python -m bench.parts.search_cpu --beside DIRECTORY
+
+DIRECTORY is the other commit's `src`. Both servers run at once and are searched in alternating rounds, because a
+machine's speed drifts. The median and quartiles of the rounds' ratios are reported after a minute and a half.
+`--transport grpc` and `--access` apply to this commit's server. With `--access` alone, the other server is this
+commit's without access control.
 """
 
 from __future__ import annotations
@@ -26,11 +28,11 @@ ROUNDS: Final = 20
 ROUND_S: Final = 0.7
 CALLERS: Final = (1, 16)
 PLAIN_DIM: Final = 12
-"""Dimensions that the vectors really have, as those of a model: the index is quick then, and the way there is seen."""
+"""The vectors' intrinsic dimensionality. It is low, as for embeddings, so that the request path dominates."""
 
 
 def searched(port: int, call: Call, callers: int, span_s: float) -> list[float]:
-    """The seconds of each search of so many callers, each with a connection of its own."""
+    """Return the latencies in seconds of concurrent callers, each with its own connection."""
     gc.freeze()
     gc.disable()
     found: list[float] = []
@@ -55,7 +57,7 @@ def searched(port: int, call: Call, callers: int, span_s: float) -> list[float]:
 
 
 def measured(client: ClientProcess, server: Server, port: int, call: Call, callers: int) -> tuple[float, float, float]:
-    """Of one round: milliseconds of server CPU a search, median milliseconds, searches a second."""
+    """Run one round. Return the server's CPU ms per search, the median latency in ms, and searches per second."""
     before_s = server.cpu_s()
     waits_s = client.run(server, searched, port, call, callers, ROUND_S)
     cpu_ms = 1000 * (server.cpu_s() - before_s) / len(waits_s)
@@ -65,7 +67,7 @@ def measured(client: ClientProcess, server: Server, port: int, call: Call, calle
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.search_cpu")
-    parser.add_argument("--beside", type=Path, help="the `src` folder of another commit")
+    parser.add_argument("--beside", type=Path, help="the `src` directory of another commit")
     parser.add_argument("--transport", default="http", help="http or grpc")
     parser.add_argument("--access", action="store_true", help="with access control")
     options = parser.parse_args()

@@ -1,11 +1,11 @@
-"""A collection larger than the disk and the memory of its query node: ``python -m bench.parts.tiered_storage``.
+"""A collection larger than its query node's disk cache and memory: `make bench PART=tiered_storage`.
 
-Runs a cluster on MinIO whose one query node has a cache smaller than the collection, in a memory control group where
-one can be made (as root, on Linux). Then, in this order: searches of everything, of one partition, which fits, and of
-small collections beside it, while others search everything. Every answer is compared with that of a scan in this
-process. It ends with 0 if the answers were right, the cache kept to its limit, and nothing was killed.
+Runs a cluster on MinIO whose one query node has a cache smaller than the collection, and a memory cgroup where possible
+(as root on Linux). It searches the whole collection, then one partition that fits, then small collections while the
+large one is searched. Every result is compared with an exact scan. The exit code is 0 if the results were right, the
+cache kept to its limit, and no process was killed.
 
-It takes about five minutes, ``--brief`` seconds: a few megabytes, no control group.
+It takes about five minutes. `--brief` takes seconds, with a few megabytes and no cgroup.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ BATCH_BYTES: Final = 8 * MIB
 PARAMS: Final = {"nprobe": 16, "ef": 64}
 RECALL_MIN: Final = 0.9
 ENTER: Final = 'echo $$ > "$0" && exec "$@"'
-"""Into the control group, then the program itself."""
+"""A shell command that joins the cgroup and then runs the program."""
 LOAD_S_MAX: Final = 3600.0
 LIMITS: Final = ("memory.limit_in_bytes", "memory.max")
 LARGE: Final = "large"
 
 
 class Data:
-    """Clustered vectors, made block by block wherever they are needed."""
+    """Clustered vectors, generated in blocks on demand."""
 
     def __init__(self, dimension: int, seed: int) -> None:
         chance = np.random.default_rng(seed)
@@ -50,40 +50,39 @@ class Data:
         self._lift = chance.normal(size=(LATENT, dimension)) / np.sqrt(LATENT)
 
     def block(self, number: int, count: int) -> np.ndarray:
-        """The same vectors for the same number."""
+        """Return a block of vectors; the same `number` gives the same block."""
         chance = np.random.default_rng((self._seed, number))
         latent = self._centres[chance.integers(0, CENTRES, count)] + 0.7 * chance.normal(size=(count, LATENT))
         return np.asarray(latent @ self._lift, np.float32)
 
 
 class Asked(NamedTuple):
-    """Queries of a collection or partition, and for each the distance of the true K-th neighbour."""
+    """Queries, each with the distance of its true K-th neighbour."""
 
     queries: np.ndarray
     bounds: np.ndarray
 
 
 class Truth:
-    """Distances of the nearest neighbours so far, as more vectors are looked at."""
+    """The distances of each query's nearest neighbours among the vectors added so far."""
 
     def __init__(self, queries: np.ndarray) -> None:
         self.queries = queries
         self._best = np.full((len(queries), K), np.inf, np.float32)
 
     def add(self, vectors: np.ndarray) -> None:
-        """More vectors."""
         squares = (self.queries**2).sum(axis=1)[:, None] + (vectors**2).sum(axis=1) - 2 * self.queries @ vectors.T
         self._best = np.partition(np.concatenate((self._best, squares), axis=1), K - 1, axis=1)[:, :K]
 
     @property
     def asked(self) -> Asked:
-        """With room for rounding."""
+        """The queries with their bounds, allowing for rounding."""
         return Asked(self.queries, self._best.max(axis=1) * 1.0001 + 1e-3)
 
 
 # --- the cluster ----------------------------------------------------------------------------------------------------
 def control_group(bytes_max: int) -> Path | None:
-    """A memory control group within that of this process; None where none can be made."""
+    """Create a memory cgroup below this process's. Return None if that is not possible."""
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, kinds, name = line.split(":", 2)
         base = Path("/sys/fs/cgroup") / kinds / name.strip("/")
@@ -103,7 +102,7 @@ def control_group(bytes_max: int) -> Path | None:
 
 
 class Watch:
-    """Looks all the time at how much disk the cache takes, removed files that are still mapped included."""
+    """A thread that tracks the cache's peak disk usage, including deleted files that are still mapped."""
 
     def __init__(self, cache: Path, process_id: int) -> None:
         self.most_bytes = 0
@@ -131,13 +130,13 @@ class Watch:
         return total
 
     def end(self) -> None:
-        """Stop looking."""
+        """Stop the thread."""
         self._ends.set()
         self._thread.join()
 
 
 class Cluster(NamedTuple):
-    """What the drill talks to. `limit`: of the query node's memory."""
+    """The running cluster. `limit` describes the query node's memory limit."""
 
     client: Any
     query_node: subprocess.Popen[str]
@@ -147,7 +146,7 @@ class Cluster(NamedTuple):
 
 @contextmanager
 def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
-    """One process of each role; the query node has its limits."""
+    """Yield a cluster with one process per role and a limited query node."""
     from pymilvus import MilvusClient
 
     with tempfile.TemporaryDirectory(prefix="elanus-hot-cold-", ignore_cleanup_errors=True) as name, ExitStack() as end:
@@ -184,7 +183,7 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
 
 
 def address(process: subprocess.Popen[str]) -> str:
-    """Where a process says that it serves."""
+    """Return the address that a process announces."""
     assert process.stdout is not None
     line = process.stdout.readline()
     assert " on " in line, f"a process of the cluster ended: {line!r}"
@@ -192,15 +191,17 @@ def address(process: subprocess.Popen[str]) -> str:
 
 
 def stop(process: subprocess.Popen[str]) -> None:
-    """It has nothing to hand over."""
+    """Kill a process; it holds nothing worth handing over."""
     process.kill()
     process.wait()
 
 
 # --- collections ----------------------------------------------------------------------------------------------------
 def fill(client: Any, name: str, data: Data, options: argparse.Namespace, rows: int) -> dict[str, Asked]:
-    """A collection of so many rows in partitions, sealed, indexed and loaded. What to ask of it, by partition, and
-    under its own name of all."""
+    """Create, fill, index and load a partitioned collection.
+
+    Return the queries and bounds for each partition, and for the whole collection under its name.
+    """
     client.create_collection(name, schema=schema_of(client, options.dim), consistency_level="Bounded")
     batch = max(1, min(BATCH_BYTES // (4 * options.dim), rows // PARTITIONS))
     queries = data.block(1 << 30, options.queries)
@@ -231,7 +232,7 @@ def schema_of(client: Any, dimension: int) -> Any:
 
 
 class Figures(NamedTuple):
-    """Milliseconds, and how many of the true neighbours were found."""
+    """Latencies in milliseconds, and the recall."""
 
     p50_ms: float
     worst_ms: float
@@ -239,7 +240,7 @@ class Figures(NamedTuple):
 
 
 def search(client: Any, name: str, asked: Asked, partition: str | None = None) -> Figures:
-    """Every query once, one after the other."""
+    """Run every query once, sequentially."""
     times, found = [], []
     for query, bound in zip(asked.queries, asked.bounds, strict=True):
         began_s = time.perf_counter()
@@ -250,9 +251,9 @@ def search(client: Any, name: str, asked: Asked, partition: str | None = None) -
     return Figures(float(np.median(times)), max(times), float(np.mean(found)))
 
 
-# --- the drill ------------------------------------------------------------------------------------------------------
+# --- the measurement ------------------------------------------------------------------------------------------------
 def drill(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
-    """What is searched, and how that went."""
+    """Yield each scenario's label and figures."""
     client, data = running.client, Data(options.dim, 1)
     large = fill(client, LARGE, data, options, options.mb * MIB // (4 * options.dim))
     yield "everything, for the first time", search(client, LARGE, large[LARGE])
@@ -283,19 +284,19 @@ def drill(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[str, 
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print a table; 0 if everything held."""
+    """Print a table. Return 0 if every check passed."""
     parser = argparse.ArgumentParser(prog="python -m bench.parts.tiered_storage", description=__doc__.splitlines()[0])
-    parser.add_argument("--mb", type=int, default=2048, help="of vectors (%(default)s)")
+    parser.add_argument("--mb", type=int, default=2048, help="MiB of vectors (%(default)s)")
     parser.add_argument("--dim", type=int, default=768, help="(%(default)s)")
     parser.add_argument(
         "--index", default="IVF_FLAT", help="index type (%(default)s); HNSW is as large, and builds for long"
     )
     parser.add_argument("--segment-mb", type=int, default=64, help="(%(default)s)")
-    parser.add_argument("--cache-mb", type=int, default=500, help="of the query node's disk (%(default)s)")
-    parser.add_argument("--memory-mb", type=int, default=600, help="of the query node; 0: no limit (%(default)s)")
+    parser.add_argument("--cache-mb", type=int, default=500, help="the query node's disk cache (%(default)s)")
+    parser.add_argument("--memory-mb", type=int, default=600, help="the query node's memory; 0: no limit (%(default)s)")
     parser.add_argument("--small", type=int, default=20, help="small collections (%(default)s)")
-    parser.add_argument("--small-rows", type=int, default=1000, help="of each (%(default)s)")
-    parser.add_argument("--queries", type=int, default=10, help="of each search (%(default)s)")
+    parser.add_argument("--small-rows", type=int, default=1000, help="rows per small collection (%(default)s)")
+    parser.add_argument("--queries", type=int, default=10, help="queries per scenario (%(default)s)")
     parser.add_argument("--brief", action="store_true", help="a few megabytes, in seconds")
     options = parser.parse_args(arguments)
     if options.brief:

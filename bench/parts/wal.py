@@ -1,11 +1,11 @@
-"""What a write waits for on each kind of log, in one table and one run: ``python -m bench.parts.wal``.
+"""Latency, throughput and recovery time of each kind of WAL: `make bench PART=wal`.
 
-URLs name logs as ``--wal`` does, each with a prefix that was never used, and ``--store`` the objects. Without them, an
-object store (Ceph's gateway, in memory), a Kafka and a Pulsar, which sync each message, are started here. Per log:
+Name WALs by their `--wal` URLs, each with an unused prefix, and the object store with `--store`. Without them, it
+starts a Ceph gateway in memory, and a Kafka and a Pulsar that sync each message. It measures:
 
-- acknowledgement: small batches, one after another, as a channel appends them.
-- rows/s: batches of `ROWS` rows of 768 floats, `IN_FLIGHT` at a time.
-- recovery: another process opens the log and replays the small batches.
+- Acknowledgement: sequential small batches, as a channel appends them.
+- Rows per second: batches of `ROWS` rows of 768 floats, `IN_FLIGHT` at a time.
+- Recovery: a new owner opens the WAL and replays the small batches.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ IN_FLIGHT = 16
 
 
 async def acknowledgements_ms(log: SharedLog, count: int) -> Sequence[float]:
-    """How long each append took."""
+    """Return the latency of each append."""
     writer = await log.open(SMALL, 1, ORIGIN, confirmed)
     return [1e3 * await timed(writer.append([os.urandom(RECORD_BYTES)])) for _ in range(count)]
 
@@ -53,14 +53,14 @@ async def rows_a_second(log: SharedLog, seconds: float) -> float:
 
 
 async def recover(log: SharedLog, count: int) -> None:
-    """Open and replay so many batches."""
+    """Open the WAL and replay `count` batches."""
     await log.open(SMALL, 2, ORIGIN, confirmed)
     found = [position async for position, _ in log.read(SMALL, ORIGIN)]
     assert len(found) == count, f"{len(found)} of {count} batches were found"
 
 
 async def measure(runtime: Runtime, url: str, objects: ObjectStore, options: argparse.Namespace) -> str:
-    """The line of a log."""
+    """Measure one WAL and return its table row."""
     log = open_log(runtime, url, objects)
     p50_ms, p99_ms = np.percentile(await acknowledgements_ms(log, options.batches), [50, 99])
     rows = await rows_a_second(log, options.seconds)
@@ -79,7 +79,7 @@ async def run(urls: Sequence[str], options: argparse.Namespace) -> None:
 
 @contextmanager
 def services() -> Iterator[tuple[str, list[str]]]:
-    """URLs of an object store and of the brokers, all of this machine."""
+    """Start an object store and both brokers. Yield the store's URL and the WAL URLs."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name, ExitStack() as stack:
         folder = Path(name)
         (folder / "store").mkdir()
@@ -102,7 +102,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("url", nargs="*", help="logs to measure (default: one of each kind, started for it)")
     parser.add_argument("--store", help="URL of an object store with an unused prefix")
     parser.add_argument("--batches", type=int, default=10_000, help="small batches (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=3.0, help="of large batches (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=3.0, help="seconds of large batches (%(default)s)")
     options = parser.parse_args(arguments)
     if bool(options.url) != bool(options.store):
         parser.error("name logs and --store, or neither")

@@ -1,6 +1,6 @@
-"""Client processes: one that is kept for a system, and crowds that begin together at a gate.
+"""Client processes: a single one per system, and groups that start together at a barrier.
 
-All are spawned, never forked, so that none inherits a gRPC channel or a thread of the bench, and all die with it.
+They are spawned, not forked, so that none inherits a gRPC channel or a thread. They die with the benchmark.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _spawn = multiprocessing.get_context("spawn")
 
 
 class ClientFailed(RuntimeError):
-    """A client process raised; the message is its traceback, or says that it is gone."""
+    """A client process raised an exception or exited. The message has its traceback."""
 
 
 def _serve(orders: Connection, gates: Mapping[int, Barrier]) -> None:
-    """Body of a client process: run what is sent, answer (done, value or traceback), leave when the pipe closes."""
+    """Run each function that arrives and reply with (success, value or traceback), until the pipe closes."""
     die_with_parent()
     client.gates.update(gates)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -49,9 +49,9 @@ def _serve(orders: Connection, gates: Mapping[int, Barrier]) -> None:
 
 
 class ClientProcess:
-    """One client process, which may belong to a crowd.
+    """One client process, which runs one function at a time.
 
-    It does one thing at a time: each `begin` is followed by one `result`. Leaving the context kills it.
+    Each `begin` must be followed by one `result`. Leaving the context kills the process.
     """
 
     def __init__(self, gates: Mapping[int, Barrier] | None = None) -> None:
@@ -74,7 +74,7 @@ class ClientProcess:
         self._orders.send((function, args))
 
     def result(self, server: Server | None) -> Any:
-        """Wait for what was begun; raises `ServerDied` as soon as `server` ends meanwhile."""
+        """Wait for the function's result. Raises `ServerDied` as soon as `server` exits."""
         while not self._orders.poll(ALIVE_POLL_S):
             if server is not None:
                 server.check_alive()
@@ -89,14 +89,14 @@ class ClientProcess:
         return value
 
     def run(self, server: Server | None, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run `function` there and return its value."""
+        """Run `function` in the client process and return its value."""
         self.begin(function, *args, **kwargs)
         value: T = self.result(server)
         return value
 
 
 class Crowd:
-    """Client processes that ask at once. They are kept, since to start them takes longer than what is measured."""
+    """A pool of concurrent client processes. They are reused, because starting them takes longer than a measurement."""
 
     def __init__(self) -> None:
         self._start()
@@ -113,14 +113,14 @@ class Crowd:
         self._stack.close()
 
     def rate(self, server: Server, ask: client.Ask, queries_file: Path, clients: int, span_s: float) -> float:
-        """Queries per second of so many clients that begin together and ask single queries for `span_s` seconds."""
+        """Return the queries per second of `clients` clients that send single queries for `span_s` seconds."""
         askers = self._askers[:clients]
         for place, asker in enumerate(askers):
             asker.begin(client.search_for, ask, queries_file, place * 100, span_s, clients)
         try:
             return sum(asker.result(server) for asker in askers)
         except (ClientFailed, ServerDied):
-            # Some may still wait for an answer; the next server gets others.
+            # Some may still be waiting for a response, so the next server gets new ones.
             self._stack.close()
             self._start()
             raise

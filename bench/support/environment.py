@@ -1,8 +1,8 @@
-"""Environments of the bench, below ``bench/.cache``, made on first use from the registries of pip and conda-forge.
+"""The benchmark's pip and conda-forge environments, created below `bench/.cache` on first use.
 
-The client is pymilvus of exactly `PYMILVUS_VERSION`. Where the project's environment holds another one, or lacks what
-draws the plot, the bench starts itself again in an environment of its own with the same versions of everything else,
-and Elanus is still served by the project's interpreter. Standard library only: this runs before anything is certain.
+The client is exactly pymilvus `PYMILVUS_VERSION`. If the project's environment has another version or lacks matplotlib,
+the benchmark restarts itself in its own environment, with the same versions of everything else. Elanus still runs on
+the project's interpreter. This module uses only the standard library, since it runs first.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / "bench" / ".cache"
 PYMILVUS_VERSION = "2.6.17"
 INSTALL = "pip install 'elanus[bench]'"
-"""What the comparisons need beside the package."""
+"""The command that installs the benchmarks' dependencies."""
 SERVER_PYTHON = "BENCH_SERVER_PYTHON"
-"""Names the project's interpreter once the bench runs in another environment."""
+"""The variable that names the project's interpreter once the benchmark runs in another environment."""
 
 CONDA = ("micromamba", "mamba", "conda")
-"""What installs programs of conda-forge; the first that is there does."""
+"""Installers for conda-forge; the first one found is used."""
 
 _SHARED = ("faiss-cpu", "grpcio", "msgspec", "numpy", "pyarrow", "protobuf", "uvloop")
 _OWN = ("psutil", "matplotlib")
 
 
 def installed(name: str) -> str | None:
-    """The version of an installed distribution, None when it is missing."""
+    """Return an installed distribution's version, or None."""
     try:
         return version(name)
     except PackageNotFoundError:
@@ -39,14 +39,14 @@ def installed(name: str) -> str | None:
 
 
 def require(*names: str) -> None:
-    """End with one line that says what to install, unless all are there."""
+    """Exit with an installation hint if any of the distributions is missing."""
     missing = [name for name in names if installed(name) is None]
     if missing:
         raise SystemExit(f"bench: needs {', '.join(missing)}: {INSTALL}")
 
 
 def virtual_environment(name: str, *requirements: str) -> Path:
-    """The folder of a virtual environment that holds `requirements`, created when missing."""
+    """Return the directory of a virtual environment with `requirements`, creating it if needed."""
     folder = CACHE / f"venv-{name}"
     make = (sys.executable, "-m", "venv", "--clear", str(folder))
     pip = (str(folder / "bin/python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
@@ -54,7 +54,7 @@ def virtual_environment(name: str, *requirements: str) -> Path:
 
 
 def _installed(folder: Path, wanted: Sequence[str], *commands: Sequence[str]) -> Path:
-    """The folder, once the commands have put there what is wanted."""
+    """Run the commands unless the directory already has what is wanted, and return it."""
     stamp, listed = folder / "ready", " ".join(wanted)
     if not (stamp.exists() and stamp.read_text() == listed):
         sys.stderr.write(f"bench: installing {listed} into {folder}\n")
@@ -65,7 +65,7 @@ def _installed(folder: Path, wanted: Sequence[str], *commands: Sequence[str]) ->
 
 
 def import_from(name: str) -> None:
-    """Let this process import what a virtual environment of the bench holds, before what its own does."""
+    """Put one of the benchmark's virtual environments first on this process's import path."""
     python = f"python{sys.version_info.major}.{sys.version_info.minor}"
     packages = str(CACHE / f"venv-{name}" / "lib" / python / "site-packages")
     if packages not in sys.path:
@@ -73,7 +73,7 @@ def import_from(name: str) -> None:
 
 
 def conda_environment(name: str, *packages: str) -> Path:
-    """The folder of an environment that holds programs of conda-forge, created when missing."""
+    """Return the directory of a conda-forge environment with `packages`, creating it if needed."""
     folder = CACHE / f"conda-{name}"
     program = next(filter(shutil.which, CONDA), CONDA[0])
     make = (program, "create", "--yes", "--quiet", "--prefix", str(folder))
@@ -81,18 +81,18 @@ def conda_environment(name: str, *packages: str) -> Path:
 
 
 def conda_version(name: str, package: str) -> str:
-    """The version of a package in such an environment."""
+    """Return the version of a package in a conda environment."""
     found = next((CACHE / f"conda-{name}" / "conda-meta").glob(f"{package}-[0-9]*.json"), None)
     return found.name.removeprefix(f"{package}-").partition("-")[0] if found else "(not installed)"
 
 
 def server_python() -> str:
-    """The interpreter of the project's environment, which serves Elanus."""
+    """Return the project's interpreter, which runs Elanus."""
     return os.environ.get(SERVER_PYTHON, sys.executable)
 
 
 def requirements_missing(found: Mapping[str, str | None]) -> tuple[str, ...]:
-    """What an environment of our own must hold, given the versions found here; empty when this one will do."""
+    """Return the requirements of a separate environment, or nothing if the versions `found` here will do."""
     if found["pymilvus"] == PYMILVUS_VERSION and all(found[name] for name in (*_SHARED, *_OWN)):
         return ()
     shared = (f"{name}=={found[name]}" if found[name] else name for name in _SHARED)
@@ -100,7 +100,7 @@ def requirements_missing(found: Mapping[str, str | None]) -> tuple[str, ...]:
 
 
 def enter() -> None:
-    """Return where this interpreter will do; else replace this process by the bench in an environment that does."""
+    """Restart the benchmark in a separate environment, unless this one will do."""
     requirements = requirements_missing({name: installed(name) for name in ("pymilvus", *_SHARED, *_OWN)})
     if not requirements or SERVER_PYTHON in os.environ:
         return

@@ -1,7 +1,4 @@
-"""What several benches search: servers with one collection, and calls whose bytes are made beforehand.
-
-So the server's time is what is seen, not that of making requests.
-"""
+"""Servers with one indexed collection, and calls that are serialized in advance so that only the server is measured."""
 
 from __future__ import annotations
 
@@ -29,20 +26,20 @@ ROWS: Final = 20_000
 DIM: Final = 384
 MESSAGE_BYTES_MAX: Final = 512 << 20
 MARK: Final = b"7777777777"
-"""Stands in filters, so that none is the same as one before."""
+"""A placeholder in filters that makes each request unique."""
 _SERVICE: Final = "/milvus.proto.milvus.MilvusService/"
 
 
 @dataclass(frozen=True)
 class Call:
-    """A method of the service and its request, serialized; `MARK` in it is another number each time it is sent."""
+    """A gRPC method and its serialized request. `MARK` in it is replaced by another number at each send."""
 
     method: str
     request: bytes
 
 
 def sender(port: int, call: Call) -> tuple[grpc.Channel, Callable[[int], bytes]]:
-    """A connection, and what sends the call over it: the number goes where its `MARK` is."""
+    """Return a new channel, and a function that sends the call with a number in place of `MARK`."""
     sizes = ("grpc.max_send_message_length", "grpc.max_receive_message_length")
     options = [("grpc.use_local_subchannel_pool", 1), *((name, MESSAGE_BYTES_MAX) for name in sizes)]
     channel = grpc.insecure_channel(f"127.0.0.1:{port}", options=options)
@@ -57,7 +54,7 @@ def sender(port: int, call: Call) -> tuple[grpc.Channel, Callable[[int], bytes]]
 
 
 def start(stack: ExitStack, source: Path | None, *options: str) -> tuple[Server, int]:
-    """A server on a folder that goes with the bench, by this code or that in `source`; and its port."""
+    """Start a server on a temporary directory, from this code or that in `source`. Return it and its port."""
     folder = Path(stack.enter_context(TemporaryDirectory(prefix="elanus-heavy-")))
     (port,) = free_ports(1)
     options = (*options, "--data", str(folder / "data"), "--port", str(port), "--metrics-port", "-1")
@@ -69,7 +66,7 @@ def start(stack: ExitStack, source: Path | None, *options: str) -> tuple[Server,
 
 
 def fill(port: int, vectors: np.ndarray) -> None:
-    """One collection that is searched, flushed and indexed, and one for inserts."""
+    """Create one flushed and indexed collection to search, and an empty one for inserts."""
     client = MilvusClient(f"http://127.0.0.1:{port}", token=TOKEN)
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
@@ -89,7 +86,7 @@ def fill(port: int, vectors: np.ndarray) -> None:
 
 
 def rows_of(vectors: np.ndarray, start: int, stop: int) -> list[dict[str, Any]]:
-    """Rows with these keys; vectors are used again where there are fewer."""
+    """Return rows with these keys, reusing vectors if there are too few."""
     return [
         {"id": row, "source": row % 3, "title": f"x{row}", "vector": vectors[row % len(vectors)]}
         for row in range(start, stop)
@@ -97,7 +94,7 @@ def rows_of(vectors: np.ndarray, start: int, stop: int) -> list[dict[str, Any]]:
 
 
 def search_call(vectors: np.ndarray, limit: int, **more: Any) -> Call:
-    """A search with one query for each vector."""
+    """Return a search call with one query per vector."""
     param = {"metric_type": "COSINE", "params": {}}
     request = Prepare.search_requests_with_expr(NAME, "vector", param, limit, data=list(vectors), **more)
     return Call("Search", request.SerializeToString())

@@ -1,8 +1,7 @@
-"""Server processes: free ports, start, memory, CPU and files of the process tree, certain stop.
+"""Starts, measures and reliably stops server processes.
 
-A server runs in a session of its own and asks the kernel to be killed when the bench dies (`PR_SET_PDEATHSIG`), so
-that neither an exception nor a SIGKILL of the bench leaves one behind. Linux only: memory is read from
-``/proc/<pid>/smaps_rollup``.
+A server runs in its own session, and the kernel kills it when the benchmark dies (`PR_SET_PDEATHSIG`), even by SIGKILL.
+Linux only: memory is read from `/proc/<pid>/smaps_rollup`.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from typing import Any
 import psutil  # type: ignore[import-untyped]
 
 STOP_S_MAX = 12.0
-"""Seconds a server gets to leave after SIGTERM before its whole session is killed."""
+"""Seconds that a server has to exit after SIGTERM before its whole session is killed."""
 
 PORT_TRIES = 100
 PR_SET_PDEATHSIG = 1
@@ -34,11 +33,11 @@ _libc = ctypes.CDLL(None)
 
 
 class ServerDied(RuntimeError):
-    """The server process ended before it answered; the message carries the end of its log."""
+    """The server process exited before it responded. The message has the end of its log."""
 
 
 def free_ports(count: int) -> list[int]:
-    """`count` distinct loopback TCP ports that nobody listens on now."""
+    """Return `count` distinct free loopback TCP ports."""
     sockets = [socket.socket() for _ in range(count)]
     try:
         for each in sockets:
@@ -50,7 +49,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def ports_in_a_row(count: int) -> int:
-    """The first of `count` loopback TCP ports in a row that nobody listens on now."""
+    """Return the first of `count` consecutive free loopback TCP ports."""
     for (first,) in (free_ports(1) for _ in range(PORT_TRIES)):
         with contextlib.ExitStack() as held, contextlib.suppress(OSError, OverflowError):
             for port in range(first, first + count):
@@ -60,17 +59,17 @@ def ports_in_a_row(count: int) -> int:
 
 
 def as_user(name: str | None) -> dict[str, Any]:
-    """What `subprocess` needs to run something as that user; nothing for None."""
+    """Return the `subprocess` options to run as this user; none for None."""
     return {} if name is None else {"user": name, "group": pwd.getpwnam(name).pw_gid, "extra_groups": ()}
 
 
 def die_with_parent() -> None:
-    """Have the kernel kill the calling process when the one that started it ends, however it ends."""
+    """Make the kernel kill this process when its parent exits."""
     _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _pss_bytes(pid: int, kind: str = "Pss") -> int:
-    """Proportional set size of one process, or one kind of it; 0 when it is gone."""
+    """Return a process's proportional set size, or one kind of it; 0 if the process is gone."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -82,7 +81,7 @@ def _pss_bytes(pid: int, kind: str = "Pss") -> int:
 
 
 def resident(pid: int | None = None) -> dict[str, int]:
-    """VmRSS and its parts, bytes, of a process, the calling one by default; nothing when it is gone."""
+    """Return VmRSS and its parts in bytes, by default for this process; nothing if the process is gone."""
     try:
         lines = Path(f"/proc/{pid or 'self'}/status").read_text().splitlines()
     except (FileNotFoundError, ProcessLookupError):
@@ -91,12 +90,12 @@ def resident(pid: int | None = None) -> dict[str, int]:
 
 
 def own_memory_mib(pid: int) -> float:
-    """What one process holds beside files that it maps, MiB; 0 when it is gone."""
+    """Return a process's anonymous memory in MiB; 0 if it is gone."""
     return resident(pid).get("RssAnon", 0) / MIB
 
 
 def disk_mib(folder: Path) -> float:
-    """What all files below the folder take on the disk, MiB; files that go meanwhile don't count."""
+    """Return the disk usage of a directory tree in MiB, ignoring files that disappear meanwhile."""
     blocks = 0
     for place, _, names in os.walk(folder):
         for name in names:
@@ -106,7 +105,7 @@ def disk_mib(folder: Path) -> float:
 
 
 def own_pss_mib() -> float:
-    """Proportional set size of the calling process, MiB."""
+    """Return this process's proportional set size in MiB."""
     return _pss_bytes(os.getpid()) / MIB
 
 
@@ -140,7 +139,7 @@ class Server:
 
     @property
     def pid(self) -> int:
-        """Of the process that was started."""
+        """The id of the process that was started."""
         return self._process.pid
 
     def check_alive(self) -> None:
@@ -158,18 +157,23 @@ class Server:
             return []
 
     def pss_mib(self, shared_mib: float = 0.0) -> float:
-        """Proportional set size of the whole process tree, MiB. A server that has filled shared memory says how much:
-        what its processes map of it at the moment is less."""
+        """Return the process tree's proportional set size in MiB.
+
+        `shared_mib` is the shared memory that the server has filled, which may exceed what its processes currently map.
+        """
         tree = self._tree()
         mapped_mib = sum(_pss_bytes(each.pid, "Pss_Shmem") for each in tree) / MIB
         return sum(_pss_bytes(each.pid) for each in tree) / MIB + max(0.0, shared_mib - mapped_mib)
 
     def own_memory_mib(self) -> float:
-        """What the process tree holds beside files that it maps, MiB: the kernel can take those pages back."""
+        """Return the process tree's anonymous memory in MiB.
+
+        Mapped files are excluded, as the kernel can reclaim them.
+        """
         return sum(own_memory_mib(each.pid) for each in self._tree())
 
     def cpu_s(self) -> float:
-        """CPU seconds (user and system) the tree has used, with children already reaped."""
+        """Return the tree's user and system CPU seconds, including reaped children."""
         total = 0.0
         for each in self._tree():
             try:
@@ -180,14 +184,14 @@ class Server:
         return total
 
     def run_on(self, cores: Collection[int]) -> None:
-        """Let every thread of the tree run on these cores only."""
+        """Pin every thread of the tree to these cores."""
         for each in self._tree():
             for thread in Path(f"/proc/{each.pid}/task").iterdir():
                 with contextlib.suppress(ProcessLookupError):
                     os.sched_setaffinity(int(thread.name), cores)
 
     def stop(self) -> None:
-        """Ask the server to leave, then kill whatever is left of its session. Safe to call twice."""
+        """Send SIGTERM, then kill what remains of the server's session. Idempotent."""
         if self._process.poll() is None:
             self._process.terminate()
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -200,14 +204,14 @@ class Server:
 
 @dataclass(frozen=True)
 class Launch:
-    """How to start one server on a fresh folder: `port` is where it answers its clients on 127.0.0.1."""
+    """The command that starts a server on a new directory, and its client port on 127.0.0.1."""
 
     command: tuple[str, ...]
     port: int
     cwd: Path
     env: Mapping[str, str] = field(default_factory=dict)
     user: str | None = None
-    """Whom it runs as, where that is not who runs the bench."""
+    """The user to run as, if not the current one."""
 
     def start(self) -> Server:
         """Spawn the process; its output goes to ``server.log`` beside its data."""

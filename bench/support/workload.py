@@ -1,9 +1,9 @@
-"""The data of a run, its exact answers, and how recall is counted.
+"""The data set of a run, its exact results, and the recall calculation.
 
-Rows and queries are disjoint packages of one Parquet file, drawn with a fixed seed. Vectors are float32 of unit
-length, so that a dot product is the cosine. A returned key counts as a hit when its own exact score is at least the
-k-th exact score less `TIE_EPSILON`: equal texts have equal vectors, and any of them is a right answer. A key returned
-twice counts once, and a filtered answer counts only if it passes the filter.
+Rows and queries are disjoint packages from one Parquet file, drawn with a fixed seed. Vectors are float32 of unit
+length, so the dot product is the cosine. A hit is correct if its exact score is at least the k-th best minus
+`TIE_EPSILON`, since equal texts have equal vectors. A repeated key counts once, and a filtered hit counts only if it
+passes the filter.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ TIE_EPSILON = 1e-5
 FILTER_SHARE = 1 / 3
 SEED = 20260
 FULL_ROWS_MIN = 30_000
-"""Below this many packages the data are called a sample in the heading."""
+"""Data with fewer packages than this are reported as a sample."""
 
 _CHUNK = 250
 
@@ -33,11 +33,11 @@ Bools = npt.NDArray[np.bool_]
 
 @dataclass(frozen=True)
 class Dataset:
-    """What one run inserts and asks.
+    """The rows and queries of one run.
 
-    `vectors` (n, d) and `queries` (q, d) are float32 of unit length; `section`, `priority` and `size_kb` are the
-    scalar fields by row; the key of a row is its position. The last third of the queries is asked with the filter
-    ``installed_size_kb < size_bound``, and for fields without it; the others are plain.
+    `vectors` (n, d) and `queries` (q, d) are float32 of unit length. `section`, `priority` and `size_kb` are the scalar
+    fields, and a row's key is its position. The last third of the queries runs once with the filter `installed_size_kb
+    < size_bound` and once with output fields; the others are plain.
     """
 
     source: str
@@ -61,7 +61,7 @@ class Dataset:
 
     @property
     def expression(self) -> str:
-        """The filter in words that Milvus and SQL share."""
+        """The filter, valid in both Milvus and SQL."""
         return below(self.size_bound)
 
     @cached_property
@@ -80,11 +80,11 @@ class Dataset:
         return _kth_scores(self.vectors[self.mask], self.queries)
 
     def recall(self, answers: Ints, first: int = 0) -> float:
-        """Share of right keys in `answers` (m, K), the answers to queries first … first + m; -1 fills gaps."""
+        """Return the recall of `answers` (m, K) to the queries from `first` on. Missing hits are -1."""
         return self._recall(answers, first, self.kth, np.ones(len(self.vectors), dtype=np.bool_))
 
     def filtered_recall(self, answers: Ints, first: int) -> float:
-        """As `recall`, against the rows that pass the filter."""
+        """Return the recall among the rows that pass the filter."""
         return self._recall(answers, first, self.kth_filtered, self.mask)
 
     def _recall(self, answers: Ints, first: int, kth: Floats, mask: Bools) -> float:
@@ -98,7 +98,7 @@ class Dataset:
 
 
 def below(size_kb: int) -> str:
-    """That a row is smaller, in words that Milvus and SQL share."""
+    """Return a filter on the size that is valid in both Milvus and SQL."""
     return f"installed_size_kb < {size_kb}"
 
 

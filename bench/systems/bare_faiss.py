@@ -1,8 +1,7 @@
-"""The limit: faiss in a process of its own, without a server, a wire or a store.
+"""The baseline: faiss in its own process, without a server, a protocol or storage.
 
-Its index has the parameters asked of every system. Single searches and the CPU time by query use one OpenMP thread;
-the build and the calls of 1000 queries use all cores; queries per second with n clients use n Python threads over the
-one index.
+Its index has the same parameters as every system's. Single searches and CPU time per query use one OpenMP thread. The
+build and calls of 1,000 queries use all cores. Throughput with n clients uses n Python threads on one index.
 """
 
 from __future__ import annotations
@@ -21,21 +20,21 @@ from bench.support.workload import Bools, Dataset, Floats, Ints, K
 from bench.systems.client import EF_CONSTRUCTION, M, Timed
 
 faiss: Any = installed_faiss
-"""Untyped: the stubs faiss ships lag behind what its wrapper offers."""
+"""Untyped, because faiss's stubs lag behind its wrapper."""
 
 CORES = len(os.sched_getaffinity(0))
 
 
 @dataclass(frozen=True)
 class Kernel:
-    """CPU milliseconds by query and recall of the bare index at each ef of the ladder."""
+    """The bare index's CPU ms per query and recall, by ef."""
 
     cpu_ms: dict[int, float]
     recall: dict[int, float]
 
 
 def bare_graph(vectors: Floats) -> tuple[Any, float]:
-    """HNSW over vectors by inner product, and the seconds that all cores took to build it."""
+    """Build an inner product HNSW on all cores. Return it and the elapsed seconds."""
     index = faiss.IndexHNSWFlat(vectors.shape[1], M, faiss.METRIC_INNER_PRODUCT)
     index.hnsw.efConstruction = EF_CONSTRUCTION
     faiss.omp_set_num_threads(CORES)
@@ -45,7 +44,7 @@ def bare_graph(vectors: Floats) -> tuple[Any, float]:
 
 
 class BareIndex:
-    """HNSW over unit vectors by inner product, keys being row positions."""
+    """An inner product HNSW on unit vectors, with row positions as keys."""
 
     version: str = faiss.__version__
 
@@ -59,7 +58,7 @@ class BareIndex:
         return keys
 
     def ladder(self, efs: Sequence[int]) -> Kernel:
-        """CPU time and recall on the timed queries, in one call, for each ef."""
+        """Measure the CPU time and recall of the timed queries, in one call, for each ef."""
         faiss.omp_set_num_threads(1)
         queries = self._data.queries[self._data.timed]
         cpu_ms: dict[int, float] = {}
@@ -72,7 +71,7 @@ class BareIndex:
         return Kernel(cpu_ms, recall)
 
     def search_singly(self, queries: Floats, ef: int, mask: Bools | None = None) -> Timed:
-        """One query by call on one thread; `mask` keeps the rows that may be answered."""
+        """Time one query per call on one thread. `mask` selects the rows that may be returned."""
         faiss.omp_set_num_threads(1)
         bits = None if mask is None else np.packbits(mask, bitorder="little")
         selector = None if bits is None else faiss.IDSelectorBitmap(bits)
@@ -85,7 +84,7 @@ class BareIndex:
         return Timed(seconds, answers)
 
     def batch_rate(self, queries: Floats, ef: int, span_s: float) -> float:
-        """Queries per second in calls of 1000 queries on all cores."""
+        """Return the queries per second in calls of 1,000 queries on all cores."""
         faiss.omp_set_num_threads(CORES)
         block = queries[:1000]
         began_s = time.perf_counter()
@@ -96,7 +95,7 @@ class BareIndex:
         return asked / (time.perf_counter() - began_s)
 
     def rate(self, ef: int, threads: int, span_s: float) -> float:
-        """Single queries per second asked by `threads` Python threads at once."""
+        """Return the single queries per second of concurrent Python threads."""
         barrier = threading.Barrier(threads)
         rates: list[float] = []
 

@@ -1,7 +1,7 @@
-"""A server of canned answers: what pymilvus itself costs, with nothing behind it.
+"""A server with constant responses, which shows the cost of pymilvus alone.
 
-Started as ``python -m bench.systems.canned PORT``. Replies are bytes made before the first request; a request is never
-parsed. An empty reply is a default message, which pymilvus reads as success.
+Run it as `python -m bench.systems.canned PORT`. Responses are serialized at start, and requests are never parsed. An
+empty response is a default message, which pymilvus reads as success.
 """
 
 from __future__ import annotations
@@ -59,14 +59,14 @@ def _search(queries: int) -> bytes:
 
 
 class Canned(grpc.GenericRpcHandler):  # type: ignore[misc]
-    """Answers every method with the bytes made for it, or with an empty message."""
+    """A handler that answers every method with its prepared bytes, or an empty message."""
 
     def __init__(self) -> None:
         self._by_method = {"DescribeCollection": _describe(), "Insert": _insert()}
         self._one, self._many = _search(1), _search(MANY)
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
-        """The handler of one method, by the last part of its path."""
+        """Return the handler for the method at the end of the path."""
         method = details.method.rpartition("/")[2]
         return grpc.unary_unary_rpc_method_handler(self._search if method == "Search" else self._fixed(method))
 
@@ -86,7 +86,7 @@ async def serve(port: int) -> None:
     """Serve until the process is stopped."""
     names = ("grpc.max_receive_message_length", "grpc.max_send_message_length")
     options = [("grpc.so_reuseport", 0), *((name, MESSAGE_BYTES_MAX) for name in names)]
-    # A client that is at rest asks now and then whether its connection lives.
+    # Allow the keepalive pings of idle clients.
     options += [("grpc.keepalive_permit_without_calls", 1), ("grpc.http2.max_ping_strikes", 0)]
     server = grpc.aio.server(options=options)
     server.add_generic_rpc_handlers((Canned(),))

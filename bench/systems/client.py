@@ -1,8 +1,7 @@
-"""What a client process does, whatever the system: calls of that system's usual client, timed where they are made.
+"""The client side of every system: calls through its usual client library, timed where they are made.
 
-Every function here runs in a process of its own, never in the server's nor in the bench's. One client uses one thread.
-Rows and vectors are passed to it as Python lists built before the clock starts. Nothing here imports the library of a
-system, so that each can bring its own.
+Every function here runs in a client process, on one thread. Rows and vectors are converted to Python lists before the
+clock starts. This module imports no system's library, so that each can bring its own.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from bench.support.workload import Dataset, Floats, Ints, K, below
 
 COLLECTION = "bench"
 FIELDS = ("section", "priority", "installed_size_kb")
-"""What rows have beside a key and a vector, and what searches with fields return."""
+"""The scalar fields, which searches with output fields return."""
 BATCH_ROWS = 1000
 CALL_S_MAX = 900.0
 POLL_S = 0.02
@@ -30,13 +29,13 @@ START_POLL_S = 0.005
 M = 16
 EF_CONSTRUCTION = 200
 GROUPS = (1, 2, 8)
-"""Sizes of the groups of clients that ask at once."""
+"""The numbers of concurrent clients to measure."""
 gates: dict[int, Barrier] = {}
-"""In a client process of a crowd: where a group of so many waits for all of its clients."""
+"""In a process of a `Crowd`, the start barrier for each number of clients."""
 
 
 class Client(Protocol):
-    """The usual client of one kind of system: connected while it is entered, sent to client processes before that."""
+    """A system's usual client. It is pickled to the client processes, and is connected while it is entered."""
 
     takes_many: ClassVar[bool]
     """Whether one call takes many queries."""
@@ -46,7 +45,7 @@ class Client(Protocol):
     def __exit__(self, *fault: object) -> None: ...
 
     def answers(self) -> bool:
-        """Whether the server answers a call with success; asked before the client is entered."""
+        """Return whether the server responds successfully. Called before the client is entered."""
 
     def create(self, dim: int) -> None:
         """Create the collection: an int64 key, `FIELDS` (two texts, one int64), one vector compared by cosine."""
@@ -58,25 +57,24 @@ class Client(Protocol):
         """Return when all rows are on disk, in an HNSW index of `M` and `EF_CONSTRUCTION`, and loaded."""
 
     def count(self) -> int:
-        """All rows that were inserted before."""
+        """Return the number of rows."""
 
     def shared_mib(self) -> float:
-        """Shared memory that the server has filled for all of its processes."""
+        """Return the shared memory that the server has filled, in MiB."""
 
     def expect(self, ask: Ask) -> None:
-        """Prepare what the searches that follow have in common."""
+        """Prepare for searches with these options."""
 
     def search(self, vectors: list[list[float]]) -> Any:
-        """The nearest `K` of each vector, in one call: this is what is timed."""
+        """Find the nearest `K` rows of each vector in one call. This is what is timed."""
 
     def keys(self, answer: Any) -> list[list[int]]:
-        """The keys in what `search` returned, by query."""
+        """Return the keys in a result of `search`, by query."""
 
 
 @dataclass(frozen=True)
 class Ask:
-    """How to search: through which client, the width of the HNSW search, the size below which rows are wanted or none,
-    and whether `FIELDS` are returned."""
+    """Search options: the client, HNSW's ef, an optional bound on the size, and whether to return `FIELDS`."""
 
     client: Client
     ef: int
@@ -85,28 +83,28 @@ class Ask:
 
     @property
     def expression(self) -> str:
-        """The filter in words that Milvus and SQL share; empty without one."""
+        """The filter, valid in both Milvus and SQL; empty if there is none."""
         return "" if self.size_below is None else below(self.size_below)
 
 
 @dataclass(frozen=True)
 class Timed:
-    """Seconds by call, and the keys answered (q, K), -1 where fewer came back."""
+    """The seconds of each call, and the returned keys (q, K), padded with -1."""
 
     seconds: Floats
     answers: Ints
 
 
 def prepare() -> None:
-    """Called first in each client process: imports are done then, and no garbage collection falls into a timed call."""
+    """Disable garbage collection in a new client process, so that none falls into a timed call."""
     gc.freeze()
     gc.disable()
 
 
 def first_answer(client: Client, wait_s: float) -> float:
-    """The `time.perf_counter` reading at which the server first answered a call with success.
+    """Return the `time.perf_counter` reading at which the server first responded successfully.
 
-    That clock is one for all processes of a Linux machine, so the reading compares with the server's spawn.
+    On Linux all processes share that clock, so the reading is comparable with the server's start.
     """
     deadline_s = time.perf_counter() + wait_s
     while time.perf_counter() < deadline_s:
@@ -137,7 +135,7 @@ def _batches(data: Dataset) -> Iterator[list[dict[str, Any]]]:
 
 
 def insert(client: Client, data: Dataset) -> float:
-    """Insert every row in batches of `BATCH_ROWS`; the seconds spent inside the insert calls."""
+    """Insert all rows in batches of `BATCH_ROWS`. Return the seconds spent in the insert calls."""
     spent_s = 0.0
     with client:
         for batch in _batches(data):
@@ -148,7 +146,7 @@ def insert(client: Client, data: Dataset) -> float:
 
 
 def make_ready(client: Client) -> float:
-    """Seconds until all rows are indexed and loaded."""
+    """Return the seconds until all rows are indexed and loaded."""
     with client:
         began_s = time.perf_counter()
         client.make_ready()
@@ -156,7 +154,7 @@ def make_ready(client: Client) -> float:
 
 
 def wait_for(condition: Callable[[], bool], what: str) -> None:
-    """Ask again and again until the condition holds."""
+    """Poll until the condition holds. Raises TimeoutError after `CALL_S_MAX`."""
     deadline_s = time.perf_counter() + CALL_S_MAX
     while not condition():
         if time.perf_counter() > deadline_s:
@@ -165,19 +163,19 @@ def wait_for(condition: Callable[[], bool], what: str) -> None:
 
 
 def count(client: Client) -> int:
-    """Rows of the collection."""
+    """Return the number of rows."""
     with client:
         return client.count()
 
 
 def shared_mib(client: Client) -> float:
-    """Shared memory that the server has filled."""
+    """Return the shared memory that the server has filled, in MiB."""
     with client:
         return client.shared_mib()
 
 
 def _keys(client: Client, answer: Any) -> Ints:
-    """Keys of an answer, (queries, K), -1 where fewer came back."""
+    """Return a result's keys with shape (queries, K), padded with -1."""
     found = client.keys(answer)
     keys = np.full((len(found), K), -1, dtype=np.int64)
     for row, hits in enumerate(found):
@@ -186,12 +184,12 @@ def _keys(client: Client, answer: Any) -> Ints:
 
 
 def search_singly(ask: Ask, queries: Floats) -> Timed:
-    """Ask the queries (q, d) one by one, each once."""
+    """Run each of the queries (q, d) once, in its own call."""
     return search_in_calls(ask, queries, 1, len(queries))
 
 
 def search_in_calls(ask: Ask, queries: Floats, per_call: int, calls: int) -> Timed:
-    """Make `calls` calls of `per_call` queries each, going round the queries; answers of the last round only."""
+    """Make `calls` calls of `per_call` queries, cycling through the queries. Keep each query's last result."""
     starts = range(0, len(queries) - per_call + 1, per_call)
     blocks = [queries[at : at + per_call].tolist() for at in starts]
     seconds = np.empty(calls, dtype=np.float32)
@@ -208,8 +206,10 @@ def search_in_calls(ask: Ask, queries: Floats, per_call: int, calls: int) -> Tim
 
 
 def search_for(ask: Ask, queries_file: Path, first: int, span_s: float, clients: int) -> float:
-    """Queries a second when asking single queries for `span_s` seconds, beginning with query `first` as soon as so many
-    clients are ready. One that fails says why, and ends the waiting of the others."""
+    """Return the rate of single queries over `span_s` seconds, starting at query `first` once all `clients` are ready.
+
+    A client that fails prints its traceback and releases the others from the barrier.
+    """
     vectors = np.load(queries_file).tolist()
     try:
         with ask.client as client:

@@ -1,4 +1,4 @@
-"""pymilvus, the client of Milvus and of all that speak as it does."""
+"""The pymilvus client, for Milvus and compatible servers."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ _SHOW_COLLECTIONS = "/milvus.proto.milvus.MilvusService/ShowCollections"
 
 TOKEN = "root:Milvus"
 AS_ROOT = (("authorization", b64encode(TOKEN.encode()).decode()),)
-"""Sent with every call; a server without access control does not look at it."""
+"""Sent with every call; a server without access control ignores it."""
 
 
 class Milvus:
-    """pymilvus on one port of this machine, under Bounded consistency."""
+    """pymilvus on a local port, with Bounded consistency."""
 
     takes_many: ClassVar[bool] = True
 
@@ -39,7 +39,7 @@ class Milvus:
         del self._client
 
     def answers(self) -> bool:
-        """Over a channel of its own: one that has failed would wait before it tries again."""
+        """Probe on a new channel, because one that has failed would back off before it reconnects."""
         options = [("grpc.use_local_subchannel_pool", 1)]
         with grpc.insecure_channel(f"127.0.0.1:{self._port}", options=options) as channel:
             call = channel.unary_unary(
@@ -54,7 +54,7 @@ class Milvus:
             return bool(status.code == 0 and status.error_code == 0)
 
     def create(self, dim: int) -> None:
-        """With one shard."""
+        """Create the collection with one shard."""
         schema = self._client.create_schema(auto_id=False, enable_dynamic_field=False)
         schema.add_field("id", DataType.INT64, is_primary=True)
         schema.add_field("section", DataType.VARCHAR, max_length=256)
@@ -64,7 +64,6 @@ class Milvus:
         self._client.create_collection(COLLECTION, schema=schema, num_shards=1, consistency_level="Bounded")
 
     def insert(self, rows: list[dict[str, Any]]) -> None:
-        """One insert."""
         self._client.insert(COLLECTION, rows)
 
     def make_ready(self) -> None:
@@ -85,16 +84,15 @@ class Milvus:
         return finished and int(seen.get("pending_index_rows", 0)) == 0
 
     def count(self) -> int:
-        """Under Strong consistency."""
+        """Count the rows with Strong consistency."""
         rows = self._client.query(COLLECTION, filter="", output_fields=["count(*)"], consistency_level="Strong")
         return int(rows[0]["count(*)"])
 
     def shared_mib(self) -> float:
-        """One process."""
         return 0.0
 
     def expect(self, ask: Ask) -> None:
-        """Milvus takes everything with each search."""
+        """Store the options, which Milvus takes with each search."""
         self._how = {
             "anns_field": "vector",
             "limit": K,
@@ -105,9 +103,7 @@ class Milvus:
             self._how["output_fields"] = list(FIELDS)
 
     def search(self, vectors: list[list[float]]) -> Any:
-        """One search."""
         return self._client.search(COLLECTION, data=vectors, **self._how)
 
     def keys(self, answer: Any) -> list[list[int]]:
-        """Of each hit."""
         return [[hit["id"] for hit in hits] for hits in answer]

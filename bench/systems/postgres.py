@@ -1,7 +1,7 @@
-"""PostgreSQL with pgvector: programs of conda-forge, psycopg as the client.
+"""PostgreSQL with pgvector from conda-forge, with psycopg as the client.
 
-Settings are those that its manual and pgvector's advise for a machine of its own: room for all rows and for the build
-of the index in memory, no just-in-time compilation of queries that take a millisecond.
+The settings follow both manuals' advice for a dedicated machine: enough memory for all rows and the index build, and no
+JIT compilation of queries that take a millisecond.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SETTINGS = {
     "shared_buffers": "1GB",
     "maintenance_work_mem": "512MB",
     "jit": "off",
-    # Containers often have no more than 64 MB in /dev/shm, which is what the default takes.
+    # The default uses /dev/shm, which containers often limit to 64 MB.
     "dynamic_shared_memory_type": "sysv",
 }
 
@@ -36,12 +36,12 @@ def setup() -> None:
 
 
 def version() -> str:
-    """Of the server and of pgvector."""
+    """Return the versions of the server and pgvector."""
     return f"{conda_version('postgres', 'postgresql')} with pgvector {conda_version('postgres', 'pgvector')}"
 
 
 def launch(folder: Path) -> Launch:
-    """Make an empty database. PostgreSQL does not run as root, so `nobody` serves there."""
+    """Create an empty database. PostgreSQL refuses to run as root, so it then runs as `nobody`."""
     programs = conda_environment("postgres", *PROGRAMS) / "bin"
     user = "nobody" if os.getuid() == 0 else None
     if user:
@@ -60,7 +60,7 @@ def launch(folder: Path) -> Launch:
 
 
 class Postgres:
-    """psycopg on one port of this machine."""
+    """psycopg on a local port."""
 
     takes_many: ClassVar[bool] = True
 
@@ -89,7 +89,7 @@ class Postgres:
         del self._connection, self._vector
 
     def answers(self) -> bool:
-        """Whether it takes connections and statements."""
+        """Return whether the server accepts connections and statements."""
         import_from("postgres")
         from psycopg import OperationalError
 
@@ -100,14 +100,14 @@ class Postgres:
             return False
 
     def create(self, dim: int) -> None:
-        """A table, with an index of its keys alone."""
+        """Create a table with only its primary key index."""
         self._connection.execute(
             f"CREATE TABLE {COLLECTION} (id int8 PRIMARY KEY, section text, priority text, installed_size_kb int8,"
             f" vector vector({dim}))"
         )
 
     def insert(self, rows: list[dict[str, Any]]) -> None:
-        """One COPY, which is how many rows get into PostgreSQL."""
+        """Insert the rows with one COPY, PostgreSQL's bulk load."""
         statement = f"COPY {COLLECTION} (id, {', '.join(FIELDS)}, vector) FROM STDIN (FORMAT binary)"
         with self._connection.cursor() as cursor, cursor.copy(statement) as copy:
             copy.set_types(["int8", "text", "text", "int8", "vector"])
@@ -115,17 +115,16 @@ class Postgres:
                 copy.write_row((row["id"], *(row[name] for name in FIELDS), self._vector(row["vector"])))
 
     def make_ready(self) -> None:
-        """Build the index, then count what the planner wants to know."""
+        """Build the index and update the planner's statistics."""
         build = f"(m = {M}, ef_construction = {EF_CONSTRUCTION})"
         self._connection.execute(f"CREATE INDEX ON {COLLECTION} USING hnsw (vector vector_cosine_ops) WITH {build}")
         self._connection.execute(f"VACUUM ANALYZE {COLLECTION}")
 
     def count(self) -> int:
-        """By SQL."""
         return int(self._connection.execute(f"SELECT count(*) FROM {COLLECTION}").fetchone()[0])
 
     def shared_mib(self) -> float:
-        """The buffers in use, of 8 KiB, and all that is shared beside buffers."""
+        """Return the used buffers (8 KiB each) plus all other shared memory, in MiB."""
         self._connection.execute("CREATE EXTENSION IF NOT EXISTS pg_buffercache")
         beside = (
             "pg_size_bytes(current_setting('shared_memory_size')) - pg_size_bytes(current_setting('shared_buffers'))"
@@ -134,7 +133,7 @@ class Postgres:
         return float(found.fetchone()[0] / MIB)
 
     def expect(self, ask: Ask) -> None:
-        """Iterative scans go on until enough rows have passed the filter."""
+        """Set ef, and enable iterative scans, which continue until enough rows pass the filter."""
         self._connection.execute(f"SET hnsw.ef_search = {ask.ef}")
         self._connection.execute("SET hnsw.iterative_scan = strict_order")
         wanted = ", ".join(("id", *(FIELDS if ask.with_fields else ())))
@@ -143,7 +142,7 @@ class Postgres:
         self._cursor = self._connection.cursor(binary=True)
 
     def search(self, vectors: list[list[float]]) -> Any:
-        """One statement for each vector; several go in one round trip."""
+        """Run one statement per vector, all in one round trip."""
         if len(vectors) == 1:
             return [self._cursor.execute(self._search, (self._vector(vectors[0]),), prepare=True).fetchall()]
         self._cursor.executemany(self._search, [(self._vector(vector),) for vector in vectors], returning=True)
@@ -153,5 +152,4 @@ class Postgres:
         return found
 
     def keys(self, answer: Any) -> list[list[int]]:
-        """Of the first column."""
         return [[row[0] for row in rows] for rows in answer]

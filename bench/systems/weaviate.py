@@ -1,7 +1,7 @@
-"""Weaviate: its server built from the source that the Go module has, its own client over HTTP and gRPC.
+"""Weaviate, built from its Go module's source, with its own client over HTTP and gRPC.
 
-Rows are indexed while they are inserted, so inserts take long and nothing is left to do afterwards. The width of a
-search belongs to the collection there, not to the request. But for HTTP it has no setting to hold it to loopback.
+It indexes during inserts, so inserts are slow and nothing remains afterwards. Its ef is a setting of the collection,
+not of the request. Only its HTTP port can be restricted to loopback.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ CLIENT_VERSION = "4.24.1"
 MODULE = "github.com/weaviate/weaviate"
 PROGRAM = CACHE / f"weaviate-{VERSION}"
 COLLECTION = "Bench"
-"""Names begin with a capital there."""
+"""Weaviate's collection names start with a capital letter."""
 PORTS = ("GRPC_PORT", "CLUSTER_GOSSIP_BIND_PORT", "CLUSTER_DATA_BIND_PORT", "RAFT_PORT", "RAFT_INTERNAL_RPC_PORT")
-"""They follow that of HTTP, in this order."""
+"""The ports that follow the HTTP port, in this order."""
 
 
 def setup() -> None:
@@ -44,12 +44,11 @@ def setup() -> None:
 
 
 def version() -> str:
-    """Of the server."""
     return VERSION
 
 
 def launch(folder: Path) -> Launch:
-    """One node that is a cluster of its own, tells nobody that it runs, and loads no modules."""
+    """Prepare a single-node cluster without telemetry or modules."""
     port = ports_in_a_row(1 + len(PORTS))
     env = {name: str(port + place) for place, name in enumerate(PORTS, start=1)}
     env |= {
@@ -69,7 +68,7 @@ def launch(folder: Path) -> Launch:
 
 
 class Weaviate:
-    """The client of Weaviate's makers; the port is that of HTTP."""
+    """Weaviate's official client. The port is the HTTP port."""
 
     takes_many: ClassVar[bool] = False
 
@@ -81,12 +80,12 @@ class Weaviate:
 
     def __enter__(self) -> Weaviate:
         import_from("weaviate")
-        with warnings.catch_warnings(record=True):  # of what its authors shall change
+        with warnings.catch_warnings(record=True):  # Hide its deprecation warnings.
             import weaviate
 
         local = {"http_host": "127.0.0.1", "http_port": self._port, "http_secure": False}
         local |= {"grpc_host": "127.0.0.1", "grpc_port": self._port + 1, "grpc_secure": False}
-        # Its first checks would ask the package registry for news.
+        # Its initial checks would contact the package registry.
         self._client = weaviate.connect_to_custom(**local, skip_init_checks=True)
         self._collection = self._client.collections.get(COLLECTION)
         return self
@@ -96,7 +95,7 @@ class Weaviate:
         del self._client, self._collection
 
     def answers(self) -> bool:
-        """Whether it calls itself ready."""
+        """Return whether the server reports that it is ready."""
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/v1/.well-known/ready", timeout=5) as answer:
                 return bool(answer.status == 200)
@@ -104,7 +103,7 @@ class Weaviate:
             return False
 
     def create(self, dim: int) -> None:
-        """With an index of ranges for the field that filters ask for."""
+        """Create the collection, with a range index on the filtered field."""
         from weaviate.classes.config import Configure, DataType, Property, VectorDistances
 
         index = Configure.VectorIndex.hnsw(
@@ -120,7 +119,6 @@ class Weaviate:
         )
 
     def insert(self, rows: list[dict[str, Any]]) -> None:
-        """One batch."""
         from weaviate.classes.data import DataObject
 
         done = self._collection.data.insert_many(
@@ -130,18 +128,16 @@ class Weaviate:
             raise RuntimeError(f"Weaviate refused rows: {next(iter(done.errors.values())).message}")
 
     def make_ready(self) -> None:
-        """All is done when an insert returns."""
+        """Do nothing: rows are indexed when their insert returns."""
 
     def count(self) -> int:
-        """By an aggregation."""
         return int(self._collection.aggregate.over_all(total_count=True).total_count)
 
     def shared_mib(self) -> float:
-        """One process."""
         return 0.0
 
     def expect(self, ask: Ask) -> None:
-        """Set the width of the collection's searches where it is another one: it refuses changes at the same time."""
+        """Set the collection's ef only if it differs, because Weaviate rejects concurrent changes."""
         from weaviate.classes.config import Reconfigure
         from weaviate.classes.query import Filter
 
@@ -153,10 +149,9 @@ class Weaviate:
         self._how = {"limit": K, "filters": small, "return_properties": list(FIELDS) if ask.with_fields else []}
 
     def search(self, vectors: list[list[float]]) -> Any:
-        """One search."""
         (vector,) = vectors
         return self._collection.query.near_vector(vector, **self._how)
 
     def keys(self, answer: Any) -> list[list[int]]:
-        """A key is one less than its row's UUID: there is none that is zero."""
+        """Return each row's UUID minus one, since a UUID cannot be zero."""
         return [[found.uuid.int - 1 for found in answer.objects]]

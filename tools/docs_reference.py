@@ -85,7 +85,7 @@ def functions() -> str:
     for name in elanus.__all__:
         if inspect.isfunction(function := getattr(elanus, name)):
             signature = re.sub(r"(: |-> )(['\"])(.*?)\2", r"\1\3", str(inspect.signature(function)))
-            parts += [f"### elanus.{name}", f"```python\nelanus.{name}{signature}\n```", inspect.getdoc(function) or ""]
+            parts += [f"### elanus.{name}", f"```py\nelanus.{name}{signature}\n```", inspect.getdoc(function) or ""]
     return "\n\n".join(parts)
 
 

@@ -28,7 +28,8 @@ FIGURES = (
     *("rows_per_s", "ready_s", "filled_s", "rest_mib", "loaded_mib", "disk_mib", "start_s"),
     *("recall", "filtered_recall"),
 )
-PICTURE = "speed.png"
+PAGE = ROOT / "docs" / "reference" / "benchmarks.md"
+PICTURE = "benchmarks.png"
 PANELS = ("p50_ms", "filtered_p50_ms", "fields_p50_ms", "rate_2", "rate_8", "filled_s", "loaded_mib", "disk_mib")
 ROUNDS = {
     "Median search latency": "p50",
@@ -51,6 +52,10 @@ def _titled(one: Measures) -> str:
     return NAMES[one.name] if one.name in ("elanus", "canned") else f"{NAMES[one.name]} {one.version}"
 
 
+def _build(report: Report) -> str:
+    return f"`{report.heading.versions['elanus'].removeprefix('git ')}`"
+
+
 def figures(report: Report) -> str:
     """Return the table of all figures, the build and machine that they come from, and the chart."""
     shown = [one for name in NAMES for one in report.systems if one.name == name and not one.fault]
@@ -61,7 +66,7 @@ def figures(report: Report) -> str:
         values = [getattr(one, field) for one in shown]
         rows.append([label, *("" if value is None else show(value) for value in values)])
     head = report.heading
-    taken = f"{head.at[:10]}, {head.machine}; {head.data.partition(': ')[2]}."
+    taken = f"Build {_build(report)}, {head.at[:10]}, {head.machine}; {head.data.partition(': ')[2]}."
     return (
         f"{_table(rows)}\n\n{taken}\n\n![Bar charts of latency, throughput, indexing time, memory and disk "
         f"usage]({PICTURE})"
@@ -73,11 +78,11 @@ def ratios(report: Report) -> str:
     systems = {one.name: one for one in report.systems if not one.fault}
     medians = {ratio.name: ratio.median for ratio in report.ratios}
     others = [systems[name] for name in ("milvus", "postgres", "weaviate") if name in systems]
-    rows = [["Elanus to", *map(_titled, others)]]
+    rows = [["Elanus relative to", *map(_titled, others)]]
     rows += [[label, *(f"{medians[f'{name} / {one.name}']:.2f}" for one in others)] for label, name in ROUNDS.items()]
     for label, field in WHOLE.items():
         rows.append([label, *(f"{getattr(systems['elanus'], field) / getattr(one, field):.2f}" for one in others)])
-    return _table(rows)
+    return f"{_table(rows)}\n\nMeasured on build {_build(report)}."
 
 
 def put(page: Path, text: str) -> None:
@@ -97,8 +102,8 @@ def write(results: Path) -> None:
     if report is None or not any(one.name == "elanus" and not one.fault for one in report.systems):
         raise SystemExit(f"bench: {latest} has no figures of Elanus: run the bench before --docs")
     put(ROOT / "README.md", ratios(report))
-    put(ROOT / "docs" / "speed.md", figures(report))
+    put(PAGE, figures(report))
     shown = tuple(one for one in report.systems if one.name in NAMES)
     titles = {field: label.strip() for label, field, _ in LINES}
     panels = tuple((field, titles[field]) for field in PANELS)
-    plot.draw(msgspec.structs.replace(report, systems=shown), ROOT / "docs" / PICTURE, panels)
+    plot.draw(msgspec.structs.replace(report, systems=shown), PAGE.with_name(PICTURE), panels)

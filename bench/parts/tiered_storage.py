@@ -86,7 +86,7 @@ def control_group(bytes_max: int) -> Path | None:
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, kinds, name = line.split(":", 2)
         base = Path("/sys/fs/cgroup") / kinds / name.strip("/")
-        group = base / f"elanus-hot-cold-{os.getpid()}"
+        group = base / f"elanus-tiered-{os.getpid()}"
         if kinds not in ("", "memory") or not base.is_dir():
             continue
         try:
@@ -149,12 +149,12 @@ def cluster(options: argparse.Namespace) -> Iterator[Cluster]:
     """Yield a cluster with one process per role and a limited query node."""
     from pymilvus import MilvusClient
 
-    with tempfile.TemporaryDirectory(prefix="elanus-hot-cold-", ignore_cleanup_errors=True) as name, ExitStack() as end:
+    with tempfile.TemporaryDirectory(prefix="elanus-tiered-", ignore_cleanup_errors=True) as name, ExitStack() as end:
         folder = Path(name)
         store, etcd = start_minio(folder), start_etcd(folder, "--unsafe-no-fsync")
         end.callback(store.kill)
         end.callback(etcd.kill)
-        urls = ["--meta", f"etcd://127.0.0.1:{etcd.port}/drill", "--store", f"s3://{BUCKET}/drill"]
+        urls = ["--meta", f"etcd://127.0.0.1:{etcd.port}/bench", "--store", f"s3://{BUCKET}/bench"]
         settings = {
             "segment.flush_bytes_max": options.segment_mb * MIB,
             "compaction.enabled": "false",
@@ -252,7 +252,7 @@ def search(client: Any, name: str, asked: Asked, partition: str | None = None) -
 
 
 # --- the measurement ------------------------------------------------------------------------------------------------
-def drill(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
+def scenarios(running: Cluster, options: argparse.Namespace) -> Iterator[tuple[str, Figures]]:
     """Yield each scenario's label and figures."""
     client, data = running.client, Data(options.dim, 1)
     large = fill(client, LARGE, data, options, options.mb * MIB // (4 * options.dim))
@@ -306,7 +306,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with cluster(options) as running:
         print(f"{options.mb} MiB, {options.index}; cache {options.cache_mb} MiB, memory: {running.limit}")
         print("| searched | p50 | worst | recall |\n|---|---|---|---|", flush=True)
-        for what, (p50_ms, worst_ms, recall) in drill(running, options):
+        for what, (p50_ms, worst_ms, recall) in scenarios(running, options):
             print(f"| {what} | {p50_ms:.1f} ms | {worst_ms:.0f} ms | {recall:.3f} |", flush=True)
             holds &= recall >= RECALL_MIN
         lives = running.query_node.poll() is None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -32,6 +34,7 @@ def test_examples_run(
         for name in client.list_collections():
             client.drop_collection(name)
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     Path("elanus-data").symlink_to(server.folder)
     with closing(Reader(server, serve)) as reader:
         for example in examples_of(page):

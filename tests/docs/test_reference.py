@@ -31,5 +31,6 @@ def test_prose_names_only_settings_that_exist() -> None:
     known = {setting.name for setting in settings.describe()}
     sections = "|".join({name.partition(".")[0] for name in known})
     pages = (ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md"))
-    named = {name for page in pages for name in re.findall(rf"`((?:{sections})\.\w+)[`= ]", page.read_text("utf-8"))}
+    prose = re.sub(r"<!-- generated.*?<!-- end -->", "", "".join(page.read_text("utf-8") for page in pages), flags=re.S)
+    named = set(re.findall(rf"`((?:{sections})\.\w+)[`= ]", prose))
     assert {name for name in named - known if not name.endswith(".py")} == set()

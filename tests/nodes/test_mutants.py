@@ -63,9 +63,11 @@ async def sealed_and_reopened(world: World) -> None:
 
 
 async def compacted(world: World) -> None:
-    """Delete rows before, during and after a compaction."""
+    """Delete rows before, during and after a compaction, beside a partition that is compacted separately."""
     client = Client(world)
     await client.create()
+    await client.create_partition("other")
+    await client.insert(rows([100]), partition="other")
     for turn in range(3):
         await client.insert(rows(range(10 * turn, 10 * turn + 5)))
         await client.flush()
@@ -76,7 +78,7 @@ async def compacted(world: World) -> None:
     await client.flush()
     await world.settle()
     await world.restart()
-    assert await client.count() == 10
+    assert await client.count() == 11
 
 
 async def read_while_sealed(world: World) -> None:

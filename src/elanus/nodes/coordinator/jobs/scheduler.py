@@ -5,7 +5,7 @@ a separate task, which waits for a data node and is forgotten when it ends. So a
 merge that would replace its segment. When a task ends, its collection is checked again.
 
 A task is idempotent and invisible until it commits. If its inputs have changed meanwhile, the commit is rejected and
-the shard is checked again. With a TTL, a collection is also checked when half of a segment has expired. Small merges
+the shard is checked again. A timer also checks a collection when deleted or expired rows can be purged. Small merges
 wait until a shard has been idle for `CALM_S`, as do builds on the segments that they would replace.
 
 A merged segment is indexed before it replaces its inputs, which serve reads until then, so indexed data never falls

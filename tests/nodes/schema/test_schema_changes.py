@@ -126,7 +126,7 @@ async def stored_fields(world: World, client: Client) -> set[int]:
 
 
 def test_dropped_field_data_is_deleted(composed: Any) -> None:
-    """Vector files are deleted directly; scalar values are removed when their segment is compacted."""
+    """Vector files are deleted directly; scalar values need a compaction, which is not automatic here."""
 
     async def scenario(world: World) -> None:
         client = Client(world)
@@ -147,7 +147,7 @@ def test_dropped_field_data_is_deleted(composed: Any) -> None:
         assert await stored_fields(world, client) == set(ids.values()) - {ids["other"], ids["value"]}
         assert [key for key, _ in await client.search((3.0, 0.0), 1)] == [3]
 
-    composed(scenario)
+    composed(scenario, compacts=False)
 
 
 def test_proxy_with_stale_schema_never_mixes_schemas(composed: Any) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import logging
 import random
+import signal
 import sys
 import tempfile
 import threading
@@ -86,6 +87,7 @@ class Drill:
             seconds = time.monotonic() - server.started_s
             line = f"{len(self._names)} collections, {phase}: {peak_bytes // MIB} of {budget_mib} MiB, {seconds:.0f} s"
             sys.stdout.write(line + "\n")
+            sys.stdout.flush()
 
     def _name(self, batch: int) -> str:
         return self._names[batch % len(self._names)]
@@ -142,6 +144,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="chooses when the server is killed")
     given = parser.parse_args()
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the server is killed too
     batch_count, chance = max(2, int(given.gigabytes * 1e9) // (4 * DIMENSION * BATCH_ROWS)), random.Random(given.seed)
     exceeded = False
     for collection_count in given.collections:

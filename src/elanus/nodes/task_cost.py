@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from elanus.base.limits import MIB
 from elanus.model.schema import FieldSchema
 from elanus.model.segment import SegmentEntry
 
@@ -23,6 +24,8 @@ IN_PLACE_RATIO: Final = 2
 """A build's memory per byte of vectors, if the vectors become part of the index file in place."""
 COPYING_RATIO: Final = 4
 """A build's memory per byte if the library copies the vectors, and for scalars."""
+VECTOR_BUILD_SCRATCH_BYTES: Final = 64 * MIB
+"""Memory of a vector index build beyond what grows with its input: distance blocks of training and calibration."""
 MERGED_RATIO: Final = 1.25
 """A merge's memory per byte of output."""
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import sys
 
 import pytest
 
 from elanus.app.config import settings
 from elanus.base.limits import MIB
+from elanus.base.process import memory_usage
 from elanus.base.process.memory_budget import QUEUE_TIMEOUT_S, Consumer, MemoryBudget, MemoryFullError
 from elanus.base.runtime.interfaces import Runtime
 from elanus.testing.fakes.virtual_time import run
@@ -79,3 +82,15 @@ def test_limit_is_parsed(text: str, mib: int) -> None:
 def test_unusable_limit_is_refused(text: str) -> None:
     with pytest.raises(settings.SettingsError, match=r"memory\.limit"):
         settings.load(flags={"memory.limit": text})
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="memory is measured in /proc")
+def test_processes_of_a_pool_are_measured_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = memory_usage.ProcessTable()
+    table.publish([os.getpid(), 0, 11, 12])
+    table.publish([os.getpid(), 0, 11, 0])
+    assert memory_usage.anonymous_bytes(os.getpid()) > MIB
+    monkeypatch.setattr(memory_usage, "anonymous_bytes", {os.getpid(): 100, 11: 20, 12: 3}.get)
+    assert memory_usage.server_memory_bytes() == 100
+    monkeypatch.setattr(memory_usage.ProcessTable, "joined", table)
+    assert memory_usage.server_memory_bytes() == 120

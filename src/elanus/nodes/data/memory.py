@@ -16,6 +16,8 @@ WAIT_S_MAX: Final = 60.0
 """How long a large task waits for memory that no other task holds, such as growing rows, to be freed."""
 LARGE_SHARE: Final = 1 / 16
 """A task below this share of the budget is never refused, so that work is not split into ever smaller parts."""
+SCRATCH_SHARE_MAX: Final = 1 / 6
+"""Keeps small builds possible on the smallest budgets."""
 
 
 class TaskMemory:
@@ -27,15 +29,17 @@ class TaskMemory:
         self._running = 0
 
     @asynccontextmanager
-    async def reserve(self, consumer: Consumer, size_bytes: int) -> AsyncIterator[None]:
+    async def reserve(self, consumer: Consumer, size_bytes: int, scratch_bytes: int = 0) -> AsyncIterator[None]:
         """Wait until a task fits, and hold its memory during the block. Raises TooLargeError if a large task cannot
-        expect to fit; the coordinator then splits it."""
+        expect to fit; the coordinator then splits it. `scratch_bytes` is needed on top, however the task is split."""
         budget, waited_s = self._budget, 0.0
         usable_bytes = BACKGROUND_SHARE * budget.limit_bytes
+        is_large = size_bytes > LARGE_SHARE * budget.limit_bytes
+        size_bytes += min(scratch_bytes, int(SCRATCH_SHARE_MAX * budget.limit_bytes))
         if 0 < usable_bytes < size_bytes:
             raise self._refusal(size_bytes)
         while not budget.make_room(size_bytes, BACKGROUND_SHARE):
-            if size_bytes > LARGE_SHARE * budget.limit_bytes and waited_s >= WAIT_S_MAX and not self._running:
+            if is_large and waited_s >= WAIT_S_MAX and not self._running:
                 raise self._refusal(size_bytes)
             await self._clock.sleep(POLL_S)
             waited_s += POLL_S

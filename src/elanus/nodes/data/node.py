@@ -36,7 +36,7 @@ from elanus.nodes.data.imports import Importer
 from elanus.nodes.data.memory import TaskMemory
 from elanus.nodes.data.split_output import Share, shares_of
 from elanus.nodes.protocols.contracts import BuildTask, CompactTask
-from elanus.nodes.task_cost import build_bytes, build_s, is_short, merge_bytes, merge_s
+from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES, build_bytes, build_s, is_short, merge_bytes, merge_s
 from elanus.objects import paths
 from elanus.objects.checksums import map_verified, read_own, write_file
 from elanus.objects.store import ObjectStore
@@ -78,7 +78,8 @@ class DataNode:
         resolved = resolve(task.definition.params, field)
         in_place = field.data_type is DataType.FLOAT_VECTOR and builds_in_place(resolved.index_type)
         wanted = build_bytes(task.entry, field, in_place=in_place)
-        async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, wanted):
+        scratch = VECTOR_BUILD_SCRATCH_BYTES if field.data_type.is_vector else 0
+        async with self._slot(build_s(task.entry, field)), self._memory.reserve(Consumer.BUILDS, wanted, scratch):
             has_nulls = False
             if field.data_type.is_vector:
                 parts, has_nulls = await self._vector_parts(task, field, resolved, in_place=in_place)

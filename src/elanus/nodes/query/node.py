@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from elanus.base.chunked_numpy import copied
 from elanus.base.errors import CorruptedError, UnavailableError, UnforeseenError, if_possible
-from elanus.base.process.memory_budget import Consumer
+from elanus.base.process.memory_budget import BACKGROUND_SHARE, Consumer
 from elanus.base.runtime.error_isolation import contained
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import HIT_US, LoopTime, run_weighed
@@ -49,6 +49,7 @@ from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoa
 from elanus.nodes.protocols.prepared_search import RecentDeletes, Refusal, SegmentRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked_each
 from elanus.nodes.query.interim_memory import InterimMemory
+from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
 from elanus.objects.checksums import open_local, verify_file
 from elanus.objects.store import ObjectNotFoundError, ObjectStore
 from elanus.search.execute import Execution, merged_on_node
@@ -261,9 +262,13 @@ class QueryNode:
 
     async def _build_interim(self, segment: SealedSegment, field_id: int, metric: Metric) -> None:
         vectors = segment.vectors(field_id)
-        if segment.interim.begin(field_id, vectors, metric):
+        memory, scratch = self._runtime.memory, VECTOR_BUILD_SCRATCH_BYTES
+        if segment.interim.wants(field_id, vectors, metric) and not memory.make_room(scratch, BACKGROUND_SHARE):
+            self._interims.forget_field(segment.entry.segment_id, field_id)  # The segment is scanned instead.
+        elif segment.interim.begin(field_id, vectors, metric):
             try:
-                head = await self._runtime.compute.run_background(built_head, vectors, metric, {})
+                with memory.charge(Consumer.BUILDS, scratch):
+                    head = await self._runtime.compute.run_background(built_head, vectors, metric, {})
             except BaseException:
                 segment.interim.give_up(field_id)
                 raise

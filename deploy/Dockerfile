@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# One image for every shape: `serve` for a standalone server, `run ROLE` for a process of a cluster.
+# One image for every deployment: `serve` for a standalone server, `run ROLE` for a process of a cluster.
 #   docker build -f deploy/Dockerfile -t elanus .
 #   docker run -p 19530:19530 -v elanus:/data elanus
 FROM python:3.12-slim AS build
@@ -10,7 +10,7 @@ RUN python -m venv /opt/elanus \
     && /opt/elanus/bin/pip install --no-cache-dir --no-compile ".[cluster,kafka,pulsar]"
 
 FROM python:3.12-slim
-# No shell, no home, no right to write but /data (standalone) and /cache (compiled kernels, copies of objects).
+# The user has no shell or home, and can write only /data (standalone) and /cache (compiled kernels, cached objects).
 RUN useradd --system --uid 10001 --no-create-home --shell /usr/sbin/nologin elanus \
     && install --directory --owner=elanus --mode=0750 /data /cache
 COPY --from=build /opt/elanus /opt/elanus

@@ -1,9 +1,9 @@
 #!/bin/sh
-# The promise for a fresh machine, kept in a bare Debian of its own: with no Python, and with a Python that cannot make
-# environments, `make` says in one line what to install and stops within a second; with git, make and python3-venv,
-# `make demo` works, for a user who is not root, from a folder with a space in its name.
-# Needs root, debootstrap and the network; says so and leaves with success where these are missing. KEEP=1 leaves the
-# machine there to be looked at.
+# Check first-run setup in a minimal Debian chroot. Without Python, or without venv, `make` must say in one line what to
+# install and stop within a second. With git, make and python3-venv, `make demo` must work for a non-root user in a
+# directory whose name contains a space.
+# Needs root, debootstrap and the network; without root or debootstrap it reports a skip and exits 0. KEEP=1 keeps the
+# chroot for inspection.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -50,7 +50,7 @@ mkdir -p "$root/home/tester/my elanus"
 git ls-files -z | tar --null --files-from=- -cf - | tar -xf - -C "$root/home/tester/my elanus"
 chroot "$root" chown -R tester:tester /home/tester
 
-one_line() { # what is missing, words the line must have
+one_line() { # arguments: what is missing, text that the message must contain
     started=$(date +%s%N)
     said=$(inside "make demo" 2>&1) && fail "make demo succeeded with $1"
     took_ms=$((($(date +%s%N) - started) / 1000000))

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Install what the tests of a real cluster need and the machine lacks: etcd, S3 servers (Ceph's gateway and MinIO),
-# nginx, and the tools for network namespaces. On Debian and its kin, as root; MinIO from conda-forge, where micromamba
-# is at hand. Elsewhere it says what is missing, and the tests skip.
+# Install missing services for the real-cluster tests: etcd, S3 servers (Ceph's gateway and MinIO), nginx, and the tools
+# for network namespaces. Uses apt as root, and conda-forge for MinIO if micromamba is available. Otherwise it prints
+# what is missing, and the tests skip.
 set -eu
 cd "$(dirname "$0")/.."
 

@@ -1,7 +1,7 @@
 #!/bin/sh
-# tools/install.sh PYTHON WORD...: what `PYTHON -m pip install WORD...` does, by uv, which needs a tenth of the time.
-# uv doesn't read how pip is told to reach packages. So pip does it where that is more than a folder and a certificate,
-# and where uv fails, so that the reason is told in one way.
+# tools/install.sh PYTHON ARG...: like `PYTHON -m pip install ARG...`, but with uv, which is ten times faster.
+# uv does not read pip's configuration, so pip is used if that sets more than find-links and a certificate. pip is also
+# used if uv fails, so that errors always come from pip.
 set -eu
 python=$1
 shift

@@ -1,7 +1,6 @@
 #!/bin/sh
-# Make .venv with the first suitable Python and install Elanus with the extras named by $1 into it; `.venv/.ready-$1` says
-# that this is done. Says in one line what to install when something is missing. Run by `make`; $PYTHON overrides the
-# choice of the Python.
+# Create .venv with the first suitable Python and install Elanus with the extras in $1; `.venv/.ready-$1` marks success.
+# If something is missing, print one line that says what to install. Run by `make`; $PYTHON selects the interpreter.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -10,7 +9,7 @@ version_of() {
     "$1" -c 'import sys; v = sys.version_info[:2]; print("%d.%d" % v); sys.exit(not (3, 11) <= v <= (3, 14))' 2>/dev/null
 }
 
-# The one line that installs what is missing. $1: the version of a Python that lacks venv, or nothing.
+# Print the command that installs what is missing. $1: the version of a Python that lacks venv, or nothing.
 install_line() {
     if command -v apt-get >/dev/null 2>&1; then
         if [ -n "$1" ]; then as_root "apt-get install -y python$1-venv"

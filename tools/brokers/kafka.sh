@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # One Kafka broker for tests: kafka.sh FOLDER PORT
 #
-# Clients use 127.0.0.1:PORT, which is printed once the broker serves; PORT + 1 is taken too. Stays in the foreground
-# until SIGTERM. Data lie in FOLDER and outlive the broker. Needs Java 17 and Maven, which fetches 69 MB the first time.
-# ADDRESS: another address to listen on. NODE and VOTERS: which one of several brokers this is, and all of them, with the
-# ports above theirs, as 1@HOST:PORT,2@HOST:PORT,…
+# Clients use 127.0.0.1:PORT, which is printed once the broker is ready; PORT + 1 is used too. Runs in the foreground
+# until SIGTERM. Data persists in FOLDER. Needs Java 17 and Maven, which downloads 69 MB the first time.
+# ADDRESS overrides the listen address. For a cluster, NODE is this broker's id and VOTERS lists the controller ports
+# (PORT + 1) of all brokers, as 1@HOST:PORT,2@HOST:PORT,…
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 mkdir -p "$1" "$here/../../.services"
@@ -31,7 +31,7 @@ offsets.topic.replication.factor=1
 offsets.topic.num.partitions=1
 PROPERTIES
 
-# The simpler compiler halves the time of a start.
+# Using only the C1 compiler halves startup time.
 java=(java -Xms256m -Xmx512m -XX:TieredStopAtLevel=1 -XX:+ExitOnOutOfMemoryError
   -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info
   -cp "$(cat "$jars")")
@@ -48,4 +48,4 @@ until grep -q 'Kafka Server started' "$folder/broker.log"; do
   sleep 0.1
 done
 echo "$host:$port"
-wait "$broker" || wait "$broker" || true # the first one ends with the signal, the second with the broker
+wait "$broker" || wait "$broker" || true # the first wait ends on the signal, the second when the broker exits

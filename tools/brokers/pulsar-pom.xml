@@ -7,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <dependencyManagement>
-    <!-- Asked for by a range further down; pinned, so that every install gets the same jars. -->
+    <!-- A transitive dependency requests a version range; pinned, so that every install gets the same jars. -->
     <dependencies>
       <dependency>
         <groupId>org.bouncycastle</groupId>

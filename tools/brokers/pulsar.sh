@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 # One Pulsar (broker, bookie and metadata in one process) for tests: pulsar.sh FOLDER PORT
 #
-# Prints the addresses for clients (PORT) and of the admin interface (PORT + 1) once it serves; PORT + 2 is taken too.
-# Stays in the foreground until SIGTERM. Data lie in FOLDER and outlive the broker. Needs Java 17, curl, and Maven, which
-# fetches 278 MB the first time. ADDRESS: another one than 127.0.0.1 to listen on. EXTRA_PROPERTIES: further settings, one
-# a line.
+# Prints the client (PORT) and admin (PORT + 1) URLs once it is ready; PORT + 2 is used too. Runs in the foreground
+# until SIGTERM. Data persists in FOLDER. Needs Java 17, curl, and Maven, which downloads 278 MB the first time.
+# ADDRESS overrides the listen address 127.0.0.1. EXTRA_PROPERTIES adds settings, one per line.
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 mkdir -p "$1" "$here/../../.services"
@@ -18,8 +17,8 @@ if ! [ "$jars" -nt "$here/pulsar-pom.xml" ] || ! [ -e "$(cut -d: -f1 "$jars")" ]
     org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile="$jars" >&2
 fi
 
-# allowEphemeralPorts: without it the bookie ignores the port it is given. nettyMaxFrameSizeBytes, the bookie's, has to lie
-# above maxMessageSize, the broker's: else a message between the two hangs its producer.
+# Without allowEphemeralPorts the bookie ignores its configured port. The bookie's nettyMaxFrameSizeBytes must exceed the
+# broker's maxMessageSize, or a message with a size between the two hangs its producer.
 cat >"$folder/standalone.conf" <<PROPERTIES
 clusterName=standalone
 bindAddress=$host
@@ -64,7 +63,7 @@ for package in java.base/{java.lang,java.nio,java.util.zip,jdk.internal.misc,jdk
   java.management/sun.management jdk.management/com.sun.management.internal; do
   opens+=("--add-opens=$package=ALL-UNNAMED")
 done
-# The simpler compiler halves the time of a start.
+# Using only the C1 compiler halves startup time.
 OTEL_SDK_DISABLED=true java -Xms256m -Xmx768m -XX:MaxDirectMemorySize=768m -XX:TieredStopAtLevel=1 \
   -XX:+ExitOnOutOfMemoryError "${opens[@]}" -Dio.netty.tryReflectionSetAccessible=true \
   -Dlog4j2.configurationFile="$folder/log4j2.xml" -cp "$(cat "$jars")" org.apache.pulsar.PulsarStandaloneStarter \
@@ -77,4 +76,4 @@ until curl -sf --noproxy '*' -m 2 -o /dev/null "http://$host:$((port + 1))/admin
   sleep 0.2
 done
 echo "pulsar://$host:$port http://$host:$((port + 1))"
-wait "$broker" || wait "$broker" || true # the first one ends with the signal, the second with the broker
+wait "$broker" || wait "$broker" || true # the first wait ends on the signal, the second when the broker exits

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: elanus
-description: A vector database that any Milvus client drives; every role a deployment of its own
+description: A Milvus-compatible vector database, with one Deployment per role
 type: application
 version: 0.1.0
 appVersion: "0.1.0"

@@ -1,7 +1,7 @@
-# What all processes share. Both are needed; the chart brings neither etcd nor an object store.
+# The stores that all processes share. Both are required; the chart installs neither etcd nor an object store.
 meta: ""          # etcd://etcd-0.etcd:2379,etcd-1.etcd:2379/elanus
 store: ""         # s3://bucket/prefix, az://container/prefix or gs://bucket/prefix
-# The log: on the objects, or kafka://HOST:PORT[,HOST:PORT…]/PREFIX, or pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX.
+# The WAL: store:// (object store), kafka://HOST:PORT[,HOST:PORT…]/PREFIX, or pulsar://HOST:PORT/TENANT/NAMESPACE/PREFIX.
 wal: "store://"
 
 image:
@@ -11,7 +11,7 @@ image:
 
 # A secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, …
 credentialsSecret: ""
-# Further variables, as Kubernetes has them in `env`: with `value`, or with `valueFrom` for a single key of a secret.
+# Additional environment variables, in the format of a container's `env`: with `value`, or with `valueFrom` for a single key of a secret.
 env: []
 # Secrets whose keys become files, /secrets/NAME/KEY, for variables and settings that name certificates or tokens.
 secretFiles: []
@@ -21,14 +21,14 @@ settings:
   cluster.lease_s: "10"
 logLevel: info
 
-# One writable folder per process, wiped with it. `cacheSize` bounds it; `cacheBytesMax` is what copies of objects take.
+# Each pod has one ephemeral writable directory. `cacheSize` limits it; `cacheBytesMax` limits the object cache in it.
 cacheSize: 20Gi
 cacheBytesMax: 16000000000
 terminationGraceSeconds: 60
 
 roles:
   coordinator:
-    replicas: 2   # one leads, the other stands by
+    replicas: 2   # one leader and one standby
     resources:
       requests: {cpu: 100m, memory: 256Mi}
   streaming:
@@ -52,16 +52,16 @@ service:
   type: ClusterIP # or NodePort, LoadBalancer
   port: 19530
   nodePort: null
-  # Behind a balancer of connections, old ones end so that load spreads over new proxies.
+  # Close old connections so that a connection-level load balancer spreads load over new proxies.
   connectionAgeMaxSeconds: 300
 
-# Clients connect to https://HOST:443. Always with TLS: gRPC needs HTTP/2, which Ingress controllers speak only there.
+# Clients connect to https://HOST:443. TLS is required: gRPC needs HTTP/2, which Ingress controllers offer only with TLS.
 ingress:
   enabled: false
   className: nginx
   host: ""
   tlsSecret: ""   # the controller's own certificate
-  # For ingress-nginx, as in deploy/nginx.conf; others have their own.
+  # For ingress-nginx, matching deploy/nginx.conf; other controllers need their own annotations.
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: GRPC
     nginx.ingress.kubernetes.io/proxy-body-size: "0"

@@ -48,8 +48,8 @@ spec:
                 port:
                   name: milvus
 ---
-# The REST API: the same proxies, spoken to in HTTP/1.1. By the service's address instead of theirs: ingress-nginx keeps
-# connections by address, and one that spoke gRPC speaks nothing else.
+# The REST API: the same proxies over HTTP/1.1. It uses the service's address instead of the pods', because ingress-nginx
+# pools connections by address and gRPC connections cannot carry REST.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

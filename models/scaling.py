@@ -13,38 +13,40 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-# --- costs, seconds of one core -------------------------------------------------------------------------------------
+# --- costs, in CPU seconds ---
 CALL_S = 0.1e-3
-"""Measured: one small call between roles, at the caller; taken for the callee too. 0.065 ms with 32 under way."""
+"""Measured: one small RPC between roles at the caller, also assumed for the callee. 0.065 ms with 32 in flight."""
 CLIENT_CALL_S = 2.0e-3
 """Measured: a client's search at the proxy (decode, check, route, reduce, encode), without the calls it makes."""
 DELEGATE_S = 0.5e-3
-"""Measured: a read of one shard at its delegator (evidence, pin, growing search, reduce), without calls."""
+"""Measured: a read of one shard at its delegator (term check, pin, growing search, reduce), without calls."""
 ANSWER_S = 0.3e-3
-"""A read of one shard's segments at a query node, without the kernels: what is left of the measured 1.9 ms for a scan
-of 15,000 rows x 256, call included, when the scan (about 1.5 ms) is taken off."""
+"""A read of one shard's segments at a query node, without the kernels.
+
+This is the measured 1.9 ms for a scan of 15,000 rows x 256, including the call, minus about 1.5 ms for the scan.
+"""
 KERNEL_S = 0.4e-3
 """One query over one HNSW segment of 350,000 rows x 768 (0.19 ms at 60,000 x 384, twice the dimension)."""
 KERNEL_GROWTH = 1.08
-"""Per doubling of a segment's rows."""
+"""The growth factor of `KERNEL_S` per doubling of a segment's rows."""
 ROW_PROXY_S = 9e-6
 ROW_STREAMING_S = 9e-6
 """Measured: one row of 256 floats, in batches of 1000, through the proxy and through the owner, log included."""
 BUILD_ROW_S = 1.2e-3
-"""One row into an HNSW graph."""
+"""Inserting one row into an HNSW graph."""
 STORE_PUTS_S = 3500.0
-"""Conditional puts a second that an object store takes below one prefix (S3's published figure)."""
+"""Conditional puts per second under one prefix of an object store (S3's published figure)."""
 ETCD_READS_S = 15_000.0
-"""Linearizable reads a second of three etcd members."""
+"""Linearizable reads per second of a three-member etcd."""
 
 ROW_BYTES = 768 * 4 + 100
 INDEX_ROW_BYTES = 768 + 160
-"""HNSW over 8-bit codes."""
+"""HNSW over SQ8 vectors."""
 
 
 @dataclass(frozen=True)
 class Shape:
-    """A cluster. Machines have `cores` and `memory_bytes`; a role process has one of them to itself."""
+    """A cluster configuration. Each role process has its own machine with `cores` and `memory_bytes`."""
 
     name: str
     rows: float
@@ -57,7 +59,7 @@ class Shape:
     cores: int = 16
     memory_bytes: float = 64e9
     replicas: int = 1
-    """Each has every segment once, on query nodes of its own, and a delegator for each shard."""
+    """Each replica has every segment once, on its own query nodes, and a delegator for each shard."""
 
     @property
     def segments(self) -> float:
@@ -65,18 +67,18 @@ class Shape:
 
     @property
     def nodes_per_shard(self) -> float:
-        """Its part of a replica's nodes, and one that it shares with others."""
+        """The shard's share of a replica's nodes, plus one that it shares with other shards."""
         nodes = self.query / self.replicas
         return max(1.0, min(nodes / self.shards + 1, self.segments / self.shards, nodes))
 
 
 def kernel_s(shape: Shape) -> float:
-    """Of one query over one segment."""
+    """Return the CPU seconds of one query over one segment."""
     return KERNEL_S * KERNEL_GROWTH ** math.log2(shape.segment_bytes / (1 << 30))
 
 
 def query_limits(shape: Shape) -> dict[str, float]:
-    """Queries a second at which each resource is full."""
+    """Return the queries per second at which each resource saturates."""
     calls_per_node = shape.shards * shape.nodes_per_shard / shape.query
     delegators = min(shape.streaming, shape.shards * shape.replicas)
     reads = shape.shards / delegators * (DELEGATE_S + CALL_S + shape.nodes_per_shard * CALL_S)
@@ -89,7 +91,10 @@ def query_limits(shape: Shape) -> dict[str, float]:
 
 
 def row_limits(shape: Shape) -> dict[str, float]:
-    """Rows a second at which each resource is full; batches of 1000 rows of 768 floats, a flush a segment."""
+    """Return the rows per second at which each resource saturates.
+
+    Assumes batches of 1000 rows of 768 floats, and one flush per segment.
+    """
     width = 768 / 256
     return {
         "proxy loops": shape.proxies / (ROW_PROXY_S * width),
@@ -100,7 +105,7 @@ def row_limits(shape: Shape) -> dict[str, float]:
 
 
 def memory_share(shape: Shape) -> float:
-    """Of the query nodes' memory that the indexes take."""
+    """Return the fraction of the query nodes' memory that the indexes use."""
     return shape.rows * INDEX_ROW_BYTES * shape.replicas / (shape.query * shape.memory_bytes)
 
 
@@ -134,9 +139,9 @@ SCALED_BY = {
 
 
 def main() -> None:
-    """A table of limits; the lowest of each line is what saturates first."""
+    """Print a table of limits; the lowest in each row saturates first."""
     for title, limits in (("queries/s", query_limits), ("rows/s", row_limits)):
-        print(f"{title} at which each resource is full\n")
+        print(f"{title} at which each resource saturates\n")
         names = list(limits(SMALL))
         print(f"{'':34}" + "".join(f"{name:>18}" for name in names) + f"{'first':>18}")
         for shape in SHAPES:

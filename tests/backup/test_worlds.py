@@ -1,4 +1,4 @@
-"""A backup holds what the store held at one moment, and a restore brings it back whole, once, or not at all."""
+"""A backup is a point-in-time copy of the store, and a restore is atomic and exactly-once."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ FIELDS = (ID, VECTOR, VALUE, msgspec.structs.replace(NAME, data_type=DataType.TE
 
 
 def _play(scenario: Any, seed: int = 0, **options: Any) -> None:
-    """Without the checks that hold every row against the log: restored rows are not in it."""
+    """Play a scenario without the invariants that compare rows with the WAL, which restores bypass."""
     play(scenario, Options(codec=True, **options), seed=seed)
 
 
-def test_all_comes_back_beside_what_was_written_since() -> None:
+def test_restore_is_complete_and_leaves_later_writes_alone() -> None:
     async def scenario(world: World) -> None:
         client, target = Client(world, fields=FIELDS), MemoryObjectStore()
         await client.create(shard_count=3)
@@ -61,7 +61,7 @@ def test_all_comes_back_beside_what_was_written_since() -> None:
 
 
 class Tidied(MemoryObjectStore):
-    """A place from which somebody deletes old backups, and files without one, right before the next is complete."""
+    """A backup location where old backups and orphan files are pruned just before the next backup completes."""
 
     async def put(self, key: str, data: Content) -> None:
         if key.endswith(BACKUP_ENDING):
@@ -69,7 +69,7 @@ class Tidied(MemoryObjectStore):
         await super().put(key, data)
 
 
-def test_a_backup_is_whole_whoever_deletes_old_ones_meanwhile() -> None:
+def test_backup_is_complete_despite_concurrent_pruning() -> None:
     async def scenario(world: World) -> None:
         client, target = Client(world), Tidied()
         await client.create()
@@ -81,7 +81,7 @@ def test_a_backup_is_whole_whoever_deletes_old_ones_meanwhile() -> None:
 
 
 class Overtaken(MemoryObjectStore):
-    """A place where another backup becomes whole while somebody looks for files without one."""
+    """A backup location where another backup completes during the scan for orphan files."""
 
     def __init__(self, coming: MemoryObjectStore) -> None:
         super().__init__()
@@ -94,7 +94,7 @@ class Overtaken(MemoryObjectStore):
         return await super().list(prefix)
 
 
-def test_whoever_deletes_old_backups_spares_one_that_comes_meanwhile() -> None:
+def test_pruning_spares_backup_completed_meanwhile() -> None:
     async def scenario(world: World) -> None:
         client, coming = Client(world), MemoryObjectStore()
         await client.create()
@@ -112,9 +112,9 @@ STEPS_MAX = 900
 SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 8))]
 
 
-# --- at any moment of a random history ------------------------------------------------------------------------------
+# --- at any point of a random history ---
 class History:
-    """What one writer did to keys of its own, and the dumb way to know their rows at any moment."""
+    """One writer's operations on its own keys, from which the rows at any timestamp can be recomputed."""
 
     def __init__(self, client: Client, number: int, chance: random.Random) -> None:
         self._client = client
@@ -123,7 +123,7 @@ class History:
         self._done: list[tuple[int, int, int | None]] = []
 
     async def go_on(self, steps: int) -> None:
-        """Some writes, flushes and merges."""
+        """Run some writes, flushes and merges."""
         chance, client = self._chance, self._client
         for _ in range(steps):
             key = chance.choice(self._keys)
@@ -141,7 +141,7 @@ class History:
                     await client.world.sleep(chance.random() / 10)
 
     def values_at(self, timestamp: int) -> dict[int, int]:
-        """`value` by key, by what was acknowledged."""
+        """Return `value` by key at a timestamp, from the acknowledged writes."""
         values = {key: value for at, key, value in sorted(self._done, key=itemgetter(0)) if at <= timestamp}
         return {key: value for key, value in values.items() if value is not None}
 
@@ -149,7 +149,7 @@ class History:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.sampled(1)
-def test_a_backup_at_any_moment_equals_the_store_at_that_moment(seed: int) -> None:
+def test_backup_equals_store_at_its_timestamp(seed: int) -> None:
     chance = random.Random(seed)
 
     async def scenario(world: World) -> None:
@@ -174,7 +174,7 @@ def test_a_backup_at_any_moment_equals_the_store_at_that_moment(seed: int) -> No
     _play(scenario, seed, retention_ms=0 if seed % 2 else 300_000)
 
 
-def test_nothing_is_purged_that_a_moment_sees() -> None:
+def test_rows_visible_at_backup_point_are_not_purged() -> None:
     async def scenario(world: World) -> None:
         client, streaming = Client(world), world.process.streaming
         await client.create()
@@ -193,7 +193,9 @@ def test_nothing_is_purged_that_a_moment_sees() -> None:
 
 # --- killed at any step ---------------------------------------------------------------------------------------------
 async def _crash_during(world: World, steps: Coroutine[Any, Any, None], turn: int) -> bool:
-    """Whether the steps had ended when the power went: never in the first turn, always in the last."""
+    """Cut the power during `steps` and return whether they had finished: never in the first turn, always in
+    the last.
+    """
     taking = asyncio.ensure_future(steps)
     most = {0: 1, TURNS - 1: 10 * STEPS_MAX}.get(turn, world.process.runtime.random.below(STEPS_MAX))
     for _ in range(most):
@@ -209,7 +211,7 @@ async def _crash_during(world: World, steps: Coroutine[Any, Any, None], turn: in
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.sampled(1)
-def test_a_restore_that_is_killed_at_any_step_brings_all_or_nothing(seed: int) -> None:
+def test_restore_is_atomic_under_crash_at_any_step(seed: int) -> None:
     async def scenario(world: World) -> None:
         target = MemoryObjectStore()
         expected = {}
@@ -241,7 +243,7 @@ def test_a_restore_that_is_killed_at_any_step_brings_all_or_nothing(seed: int) -
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.sampled(1)
-def test_a_backup_that_is_killed_at_any_step_is_not_there_and_leaves_nothing_behind(seed: int) -> None:
+def test_crashed_backup_is_invisible_and_leaves_no_files(seed: int) -> None:
     async def scenario(world: World) -> None:
         client, target = Client(world), MemoryObjectStore()
         await client.create(shard_count=2)
@@ -266,9 +268,9 @@ def test_a_backup_that_is_killed_at_any_step_is_not_there_and_leaves_nothing_beh
     _play(scenario, seed)
 
 
-# --- into another shape ---------------------------------------------------------------------------------------------
+# --- from standalone to cluster ---
 @pytest.mark.slow
-def test_a_folders_backup_comes_to_a_cluster_whose_coordinator_dies_meanwhile() -> None:
+def test_standalone_backup_restores_into_cluster_despite_failover() -> None:
     target, expected = MemoryObjectStore(), {key: 4 for key in range(40) if key not in (3, 4)}
 
     async def fill(world: World) -> None:

@@ -1,4 +1,4 @@
-"""Calls of providers, against a server with OpenAI's interface: what is sent, what is repeated, and what errors say."""
+"""Provider calls against a fake OpenAI server: requests, retries and error messages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def server() -> Iterator[ModelServer]:
 
 
 def embedded(server: ModelServer, texts: list[str], *, allowed: bool = True, **limits: Any) -> tuple[np.ndarray, float]:
-    """The texts' vectors, and the seconds slept for them."""
+    """Return the texts' embeddings and the seconds slept."""
 
     async def work(models: Models) -> np.ndarray:
         params = {"provider": "OpenAI", "model_name": "m", "url": f"{server.origin}/v1"}
@@ -47,7 +47,7 @@ def refused(kind: type[ElanusError], text: str, server: ModelServer, **limits: A
     assert KEY not in str(caught.value)
 
 
-def test_texts_go_in_batches_and_equal_ones_once(server: ModelServer) -> None:
+def test_texts_are_batched_and_deduplicated(server: ModelServer) -> None:
     words = [f"word {number}" for number in range(300)]
     texts = [words[number * 7 % 300] for number in range(900)]
     vectors, slept_s = embedded(server, texts)
@@ -57,12 +57,12 @@ def test_texts_go_in_batches_and_equal_ones_once(server: ModelServer) -> None:
     assert {call.path for call in server.calls} == {"/v1/embeddings"}
 
 
-def test_no_text_asks_for_nothing(server: ModelServer) -> None:
+def test_empty_input_makes_no_call(server: ModelServer) -> None:
     assert embedded(server, [])[0].shape == (0, 16)
     assert not server.calls
 
 
-def test_an_address_is_called_only_where_the_operator_lists_it(server: ModelServer) -> None:
+def test_only_allowlisted_addresses_are_called(server: ModelServer) -> None:
     refused(RequestError, "may not be called: the setting models.addresses .* does not list", server, allowed=False)
     assert not server.calls
 
@@ -76,7 +76,7 @@ def test_an_address_is_called_only_where_the_operator_lists_it(server: ModelServ
         Fault(cuts=True),
     ],
 )
-def test_what_may_pass_is_repeated(server: ModelServer, fault: Fault) -> None:
+def test_transient_errors_are_retried(server: ModelServer, fault: Fault) -> None:
     server.faults += [fault, fault]
     vectors, slept_s = embedded(server, ["a", "b"])
     np.testing.assert_allclose(vectors, [direction("a"), direction("b")], atol=1e-6)
@@ -84,7 +84,7 @@ def test_what_may_pass_is_repeated(server: ModelServer, fault: Fault) -> None:
     assert 0.5 < slept_s <= 1.5 or ("Retry-After" in fault.headers and 13 < slept_s <= 14)
 
 
-def test_what_does_not_pass_is_told_with_what_to_do(server: ModelServer) -> None:
+def test_persistent_errors_are_reported_with_a_remedy(server: ModelServer) -> None:
     server.faults += [Fault(500, '{"error": {"message": "out of order"}}')] * 4
     refused(FunctionUnavailableError, f"openai at {server.origin}: 500 out of order", server)
     assert len(server.calls) == 4
@@ -96,14 +96,14 @@ def test_what_does_not_pass_is_told_with_what_to_do(server: ModelServer) -> None
     assert len(server.calls) == 6
 
 
-def test_a_slow_answer_is_not_waited_for(server: ModelServer) -> None:
+def test_slow_response_times_out(server: ModelServer) -> None:
     server.faults += [Fault(late_s=0.2)]
     refused(FunctionUnavailableError, "timed out|no connection", server, within_s=0.1)
 
 
 @pytest.mark.slow
-def test_what_comes_before_a_call_does_not_count(server: ModelServer) -> None:
-    """A token that is fetched, or the first import of a library on a busy machine."""
+def test_timeout_excludes_request_preparation(server: ModelServer) -> None:
+    """Preparation may include fetching a token or importing a library."""
 
     def sign(url: str, body: bytes) -> dict[str, str]:
         time.sleep(0.6)
@@ -117,7 +117,7 @@ def test_what_comes_before_a_call_does_not_count(server: ModelServer) -> None:
     assert asyncio.run(main()) == 200
 
 
-def test_wrong_answers(server: ModelServer) -> None:
+def test_invalid_responses(server: ModelServer) -> None:
     server.dimension = 8
     refused(RequestError, r"the required embedding dim is \[16\], but .* from the model is \[8\]", server)
     for body in ("[]", "<html>", '{"data": []}', '{"data": [{"index": 0, "embedding": [1, null]}]}'):
@@ -125,20 +125,20 @@ def test_wrong_answers(server: ModelServer) -> None:
         refused(FunctionUnavailableError, "gives a wrong answer", server)
 
 
-def test_a_redirect_leads_nowhere(server: ModelServer) -> None:
+def test_redirects_are_not_followed(server: ModelServer) -> None:
     with serving(OPENAI) as other:
         server.faults += [Fault(307, "", {"Location": f"{other.origin}/v1/embeddings"})]
         refused(RequestError, "307", server)
         assert not other.calls
 
 
-def test_a_key_that_is_refused_or_missing(server: ModelServer) -> None:
+def test_rejected_or_missing_api_key(server: ModelServer) -> None:
     refused(RequestError, r"refuses the server's key \(401\)", server, environment={"MILVUS_OPENAI_API_KEY": "wrong"})
     refused(RequestError, "configure the MILVUS_OPENAI_API_KEY environment variable", server, environment={})
     embedded(server, ["a"], environment={"MILVUSAI_OPENAI_API_KEY": KEY})
 
 
-def test_when_to_come_back() -> None:
+def test_retry_after_parsing() -> None:
     assert seconds_until("12", 0) == 12
     assert seconds_until("-1", 0) == 0
     assert seconds_until("Thu, 01 Jan 1970 00:01:00 GMT", 20_000) == 40
@@ -146,7 +146,7 @@ def test_when_to_come_back() -> None:
     assert seconds_until("soon", 0) is None
 
 
-def test_a_text_that_is_searched_for_again_has_the_same_vector(server: ModelServer) -> None:
+def test_query_embeddings_are_cached(server: ModelServer) -> None:
     async def work(models: Models) -> None:
         async def search(*texts: str, **params: str) -> np.ndarray:
             given = {"provider": "openai", "model_name": "m", "url": server.origin, **params}
@@ -162,7 +162,7 @@ def test_a_text_that_is_searched_for_again_has_the_same_vector(server: ModelServ
     with_models(work, server.origin)
 
 
-def test_what_was_not_asked_for_longest_is_forgotten() -> None:
+def test_query_cache_evicts_least_recently_used() -> None:
     kept, vector = KeptQueries(3 * 500), np.zeros(25, np.float32)
     for name in "abc":
         kept.keep(name, vector, "")
@@ -171,7 +171,7 @@ def test_what_was_not_asked_for_longest_is_forgotten() -> None:
     assert [name for name in "abcd" if kept.find(name) is not None] == ["a", "c", "d"]
 
 
-def test_a_provider_that_wants_calls_at_once_and_refuses_them_is_not_flooded(server: ModelServer) -> None:
+def test_zero_retry_after_does_not_flood_provider(server: ModelServer) -> None:
     server.faults += [Fault(429, "busy", {"Retry-After": "0"})] * 1000
     refused(OverloadedError, "429 busy", server)
     assert 4 < len(server.calls) < 20

@@ -1,4 +1,4 @@
-"""A small site on a real port, and a client that writes HTTP/2 frames by hand."""
+"""A small HTTP application on a real port, and a client that writes raw HTTP/2 frames."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TALK = "/test.Service/Talk"
 
 
 class Served:
-    """The server on a loop in a thread of its own, and what its site was asked."""
+    """The server, on an event loop in its own thread, and the requests that its application received."""
 
     def __init__(self, limits: HttpLimits) -> None:
         self.loop = asyncio.get_running_loop()
@@ -48,15 +48,15 @@ class Served:
         return self.server._host.usage
 
     def holds(self, size: int) -> bool:
-        """Whether the server keeps that many bytes of requests and answers."""
+        """Return whether the server buffers this many bytes of requests and responses."""
         return bool(self.usage.buffered_bytes >= size)
 
     def run(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """On the server's loop."""
+        """Run a coroutine on the server's loop."""
         return asyncio.run_coroutine_threadsafe(work, self.loop).result(20)
 
     def until(self, holds: Callable[[], bool]) -> None:
-        """Wait until it does, at most ten seconds."""
+        """Wait up to ten seconds for `holds` to return True."""
 
         async def look() -> None:
             for _ in range(1000):
@@ -106,7 +106,7 @@ class Served:
 
 @contextmanager
 def serving(limits: HttpLimits | None = None, **listening: Any) -> Iterator[Served]:
-    """A started server on a free port of 127.0.0.1; its site has raised nothing but what tests ask for."""
+    """Run a server on a free port of 127.0.0.1, and check that its application raises only expected errors."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
@@ -175,7 +175,7 @@ def delayed_link(served: Served, delay_s: float) -> Iterator[int]:
 
 
 class RawClient:
-    """Speaks HTTP/2 as badly as a test wants."""
+    """An HTTP/2 client that can send malformed frames."""
 
     def __init__(self, port: int, *settings: tuple[int, int]) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), 10)
@@ -191,12 +191,12 @@ class RawClient:
         self.socket.close()
 
     def send(self, *parts: bytes) -> None:
-        """Bytes as they are. A server that has hung up is met when reading."""
+        """Send raw bytes. A closed connection is noticed on the next read."""
         with suppress(BrokenPipeError, ConnectionResetError):
             self.socket.sendall(b"".join(parts))
 
     def request(self, number: int, path: str = ECHO, *more: tuple[str, str], flags: int = frames.END_HEADERS) -> bytes:
-        """The headers of a gRPC call."""
+        """Return the headers of a gRPC call."""
         headers = [
             (":method", "POST"),
             (":scheme", "http"),
@@ -207,11 +207,11 @@ class RawClient:
         return frame(frames.HEADERS, flags, number, self.encoder.encode(headers))
 
     def call(self, number: int, message: bytes, path: str = ECHO, *more: tuple[str, str]) -> bytes:
-        """A whole gRPC call."""
+        """Return the frames of a complete gRPC call."""
         return self.request(number, path, *more) + frame(frames.DATA, frames.END_STREAM, number, packed(message))
 
     def read(self) -> tuple[int, int, int, bytes] | None:
-        """The next frame: kind, flags, stream, payload. None at the end."""
+        """Return the next frame as (type, flags, stream, payload), or None at end of stream."""
         while len(self._data) < 9 or len(self._data) < 9 + int.from_bytes(self._data[:3], "big"):
             try:
                 more = self.socket.recv(65536)
@@ -225,21 +225,21 @@ class RawClient:
         return one[3], one[4], int.from_bytes(one[5:9], "big"), one[9:]
 
     def until(self, kind: int, number: int | None = None) -> tuple[int, int, int, bytes]:
-        """The next frame of this kind (and stream)."""
+        """Return the next frame of this type, optionally on one stream."""
         while (one := self.read()) is not None:
             if one[0] == kind and number in (None, one[2]):
                 return one
         raise AssertionError(f"the server hung up before a frame of kind {kind}")
 
     def end_code(self) -> int | None:
-        """Why the server ends the connection; None where it hangs up without a word."""
+        """Return the server's GOAWAY code, or None if it closes the connection without one."""
         while (one := self.read()) is not None:
             if one[0] == frames.GOAWAY:
                 return int.from_bytes(one[3][4:8], "big")
         return None
 
     def answer(self, number: int) -> tuple[bytes, dict[str, str]]:
-        """Body and trailers of a call."""
+        """Return the body and trailers of a call."""
         body = b""
         while (one := self.read()) is not None:
             if one[0] == frames.DATA and one[2] == number:
@@ -252,5 +252,5 @@ class RawClient:
 
 
 def packed(message: bytes) -> bytes:
-    """With gRPC's head."""
+    """Add gRPC's message prefix."""
     return b"\0" + len(message).to_bytes(4, "big") + message

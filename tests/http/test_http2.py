@@ -1,4 +1,4 @@
-"""gRPC and plain requests over HTTP/2, by real clients and by hand."""
+"""gRPC and plain requests over HTTP/2, from real clients and raw frames."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_calls_of_any_size(serving: Serving) -> None:
     assert served.reports == []
 
 
-def test_how_calls_end(serving: Serving) -> None:
+def test_error_status_codes(serving: Serving) -> None:
     with serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
 
         def failure(name: str, **options: float) -> tuple[grpc.StatusCode, str]:
@@ -82,7 +82,7 @@ def test_compressed_messages(serving: Serving, compression: grpc.Compression) ->
     assert "larger than max" in raised.value.details()
 
 
-def test_a_client_that_gives_up_ends_reads_and_not_writes(serving: Serving) -> None:
+def test_client_cancellation_stops_reads_but_not_writes(serving: Serving) -> None:
     with serving() as served:
         with RawClient(served.port) as client:
             client.send(client.call(1, b"read", HOLD), client.call(3, b"write", WRITE))
@@ -96,7 +96,7 @@ def test_a_client_that_gives_up_ends_reads_and_not_writes(serving: Serving) -> N
         served.until(lambda: served.ended == 2)
 
 
-def test_an_end_lets_calls_end_and_tells_the_client(serving: Serving) -> None:
+def test_graceful_shutdown_finishes_calls_and_sends_goaway(serving: Serving) -> None:
     with serving() as served, RawClient(served.port) as client:
         client.send(client.call(1, b"late", HOLD))
         served.until(lambda: served.begun == 1)
@@ -104,7 +104,7 @@ def test_an_end_lets_calls_end_and_tells_the_client(serving: Serving) -> None:
         *_, payload = client.until(frames.GOAWAY)
         assert payload[:8] == b"\x7f\xff\xff\xff\0\0\0\0"
         *_, ping = client.until(frames.PING)
-        client.send(client.call(3, b"on its way"))  # it crossed the notice, and is answered
+        client.send(client.call(3, b"on its way"))  # crosses the GOAWAY and is still served
         assert client.answer(3)[0] == packed(b"on its way")
         client.send(frame(frames.PING, frames.ACKNOWLEDGED, 0, ping))
         assert client.until(frames.GOAWAY)[3][:4] == (3).to_bytes(4, "big")
@@ -113,8 +113,8 @@ def test_an_end_lets_calls_end_and_tells_the_client(serving: Serving) -> None:
         assert client.read() is None
 
 
-def test_the_peer_s_windows_are_kept(serving: Serving) -> None:
-    """Two answers to a client that takes 1000 bytes of each, and then more."""
+def test_peer_flow_control_windows_are_respected(serving: Serving) -> None:
+    """Two responses go to a client whose window allows 1000 bytes of each, and later more."""
     with serving() as served, RawClient(served.port, (frames.WINDOW_SIZE, 1000)) as client:
         client.send(client.call(1, bytes(5000)), client.call(3, bytes(900)))
         received = {1: 0, 3: 0}
@@ -143,7 +143,7 @@ def test_plain_requests_and_padding(serving: Serving) -> None:
         assert client.until(frames.DATA, 1)[3] == b"PUT /a?b=c there 8"
 
 
-def test_bytes_cut_anywhere_say_the_same() -> None:
+def test_frames_may_be_split_at_any_byte() -> None:
     with sites.serving() as served, RawClient(served.port) as client:
         calls = b"".join(client.call(number, bytes((number,)) * 300) for number in range(1, 41, 2))
         source = random.Random(3)
@@ -156,8 +156,8 @@ def test_bytes_cut_anywhere_say_the_same() -> None:
             assert client.answer(number)[0] == packed(bytes((number,)) * 300)
 
 
-def test_nonsense_disturbs_nobody() -> None:
-    """Frames with bytes changed at random, and random bytes: the server hangs up or goes on, and raises nothing."""
+def test_fuzzed_frames_do_not_affect_server() -> None:
+    """On mutated frames and random bytes, the server closes the connection or continues, and raises nothing."""
     source = random.Random(11)
     with sites.serving() as served, grpc.insecure_channel(f"127.0.0.1:{served.port}") as channel:
         echo = channel.unary_unary(ECHO)

@@ -12,6 +12,7 @@ from elanus.text.analyzer import make_analyzer
 from elanus.text.errors import AnalyzerError, TextError
 from elanus.text.highlight import Highlighting, marked
 from elanus.text.patterns import compiled_pattern, unrolled_size
+from elanus.wire.convert.run_analyzer import Analysis, AnalyzeRequest, results
 
 
 def with_filters(*filters):
@@ -83,3 +84,14 @@ def test_highlights_are_sized_before_they_are_written():
     how = Highlighting(pre_tags=("<" * 10_000_000,), fragment_size=4000)
     with pytest.raises(BadParameterError, match="highlights would exceed"):
         marked(texts, make_analyzer().tokens(texts), [{"a"}], how)
+
+
+def test_the_answer_of_run_analyzer_is_sized_before_it_is_encoded():
+    analyzer = with_filters({"type": "synonym", "synonyms": ["a => " + "b" * 100_000]})
+    request = AnalyzeRequest(texts=(b"a " * 5000,))
+    with pytest.raises(TextError, match="tokens would exceed"):
+        results(request, Analysis(request.texts, (analyzer,)))
+
+
+def test_a_length_filter_takes_any_maximum():
+    assert with_filters({"type": "length", "max": 2**64}).terms("some words") == ["some", "words"]

@@ -155,7 +155,7 @@ def test_unexpected_error_in_rest_write_fails_only_that_request() -> None:
         url, body = f"{served.uri}/v2/vectordb/collections/drop", b'{"collectionName": "c"}'
         with pytest.raises(HTTPError) as raised:
             urlopen(Request(url, body, {"content-type": "application/json"}), timeout=10)
-        assert (raised.value.code, raised.value.read()) == (500, b"the server encountered an unexpected error\n")
+        assert (raised.value.code, raised.value.read()) == (500, b'{"code":5,"message":"service internal error"}')
     assert [type(error) for error in served.reports] == [KeyError]
 
 

@@ -181,11 +181,16 @@ def read_array(data: memoryview, trailer: Sectioned, name: str) -> npt.NDArray[A
     section = trailer.sections.get(name)
     if section is None:
         raise CorruptedError(f"index file: no section {name}")
-    dtype = np.dtype(section.dtype)
+    if min((section.offset, *section.shape)) < 0:
+        raise CorruptedError(f"index file: section {name} is malformed")
     count = math.prod(section.shape)
-    if section.offset + count * dtype.itemsize > len(data):
-        raise CorruptedError(f"index file: section {name} extends past the end of the file")
-    return np.frombuffer(data.toreadonly(), dtype, count, section.offset).reshape(section.shape)
+    try:
+        dtype = np.dtype(section.dtype)
+        if section.offset + count * dtype.itemsize > len(data):
+            raise CorruptedError(f"index file: section {name} extends past the end of the file")
+        return np.frombuffer(data.toreadonly(), dtype, count, section.offset).reshape(section.shape)
+    except (TypeError, ValueError, SyntaxError, OverflowError) as error:
+        raise CorruptedError(f"index file: section {name} is malformed: {error}") from error
 
 
 def read_trailer(data: memoryview) -> Trailer:
@@ -203,7 +208,10 @@ def read_trailer_as(data: memoryview, kind: type[T], magic: bytes) -> T:
     text = bytes(data[max(0, len(data) - FOOTER.size - length) : len(data) - FOOTER.size])
     if len(text) != length or zlib.crc32(text) != checksum:
         raise CorruptedError("index file: the trailer's checksum does not match")
-    return msgspec.json.decode(text, type=kind)
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise CorruptedError(f"index file: the trailer does not decode: {error}") from error
 
 
 def map_faiss(data: memoryview, is_binary: bool = False) -> tuple[Any, object]:

@@ -204,7 +204,9 @@ def _json(field: FieldSchema, column: Column) -> pa.Array:
         values = pc.if_else(pa.array(is_empty), pa.scalar(b"null", pa.large_binary()), values)
     present = values if column.valid is None else values.filter(pa.array(column.valid))
     if first_too_deep(present, JSON_DEPTH_MAX, ("[]", "{}"), has_strings=True) >= 0:
-        raise BadParameterError(f"field {field.name} contains JSON nested deeper than {JSON_DEPTH_MAX} levels")
+        raise BadParameterError(
+            f"field {field.name} contains data that is not valid JSON: nested deeper than {JSON_DEPTH_MAX} levels"
+        )
     _check_json(field, present)
     return values
 

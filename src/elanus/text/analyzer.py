@@ -31,7 +31,7 @@ from elanus.text.languages import language_identifier
 from elanus.text.parameters import Parameters, decoded, words
 from elanus.text.splitting import SHORT_BYTES
 from elanus.text.tokenizers import STANDARD, WHITESPACE, Tokenizer, char_group
-from elanus.text.tokens import Tokens
+from elanus.text.tokens import Tokens, check_expansion
 
 WORDS_KEPT_MAX: Final = 1 << 14
 """The size of each analyzer's cache of filtered words from short texts."""
@@ -75,6 +75,7 @@ class Analyzer:
         made = {word: known[word] for word in found if word in known}
         if len(made) < len(found) and (new := [word for word in dict.fromkeys(found) if word not in made]):
             made |= self._filtered(self._filter, new)
+        check_expansion(len(found), sum([len(made[word]) for word in found]))
         return [term for word in found for term in made[word]]
 
     def _filtered(self, filter_: TokenFilter, words: Sequence[str]) -> dict[str, list[str]]:

@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from elanus.base.limits import TEXT_BYTES_MAX
 from elanus.text.characters import WHITE_SPACE
 from elanus.text.errors import AnalyzerError
 from elanus.text.optional_imports import library
@@ -183,7 +184,7 @@ def _length(parameters: Parameters) -> TokenFilter:
     length_max = parameters.get("max")
     if not isinstance(length_max, int) or isinstance(length_max, bool) or length_max < 0:
         raise AnalyzerError("lenth max param was none or not uint")
-    return keeping(lambda terms: pc.less_equal(pc.binary_length(terms), length_max))
+    return keeping(lambda terms: pc.less_equal(pc.binary_length(terms), min(length_max, TEXT_BYTES_MAX)))
 
 
 def _decompounder(parameters: Parameters) -> TokenFilter:

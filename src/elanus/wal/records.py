@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from elanus.base.errors import CorruptedError
+from elanus.base.errors import CorruptedError, InvariantError
 from elanus.model.columns import STREAMED, Batch, Column, decode_batch, encode_batch, from_arrow, to_arrow
 from elanus.model.wal_records import ChangeRecord, Definition, DefinitionRecord, Record, ShardChange, WriteRecord
 
@@ -78,11 +78,27 @@ def _stream(head: _Head, columns: dict[str, pa.Array]) -> pa.Buffer:
 def decode_record(data: bytes | memoryview) -> Record:
     """Decode a record, with columns that view `data`. Raises CorruptedError if it is malformed."""
     try:
-        with pa.ipc.open_stream(pa.BufferReader(pa.py_buffer(data))) as reader:
-            head = _DECODER.decode(reader.schema.metadata[_HEAD_KEY])
-            batches = list(reader)
-    except (pa.ArrowInvalid, KeyError, TypeError, msgspec.DecodeError) as error:
+        return _decoded(data)
+    except MemoryError:  # Says nothing about the record.
+        raise
+    except (
+        pa.ArrowException,
+        msgspec.DecodeError,
+        InvariantError,
+        OSError,
+        LookupError,
+        TypeError,
+        ValueError,
+    ) as error:
         raise CorruptedError(f"log record does not decode: {error}") from error
+
+
+def _decoded(data: bytes | memoryview) -> Record:
+    with pa.ipc.open_stream(pa.BufferReader(pa.py_buffer(data))) as reader:
+        head = _DECODER.decode(reader.schema.metadata[_HEAD_KEY])
+        batches = list(reader)
+    for batch in batches:
+        batch.validate()  # Checks buffer sizes only, in constant time for each column.
     if head.version != RECORD_VERSION:
         raise CorruptedError(f"log record of version {head.version}, this program reads {RECORD_VERSION}")
     if head.change is not None:

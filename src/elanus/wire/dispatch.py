@@ -64,7 +64,7 @@ class Calls:
         self.gate: Gate | None = None
         self._frontend = frontend
         self._runtime = runtime
-        self._report = report
+        self.report = report
         self._observe = observe
         self._running: set[asyncio.Future[Any]] = set()
         """Mutating calls in progress, which continue if their client disconnects."""
@@ -104,7 +104,7 @@ class Calls:
         except ElanusError as error:
             code = error.code
             if error.action is Action.CORRUPTED:
-                self._report(error)
+                self.report(error)
             # The traceback's frames hold the request and, through a future, the error: free them now, not at a GC.
             return self._refused(call, request, error.with_traceback(None))
         except DecodeError:
@@ -115,7 +115,7 @@ class Calls:
             return self._refused(call, request, ReadTimeoutError("context deadline exceeded"))
         except Exception as error:
             code = INTERNAL_CODE
-            self._report(error)
+            self.report(error)
             return in_response(self._status_numbers[name], internal_status())
         finally:
             self._observe(name, code, self._runtime.clock.monotonic_s() - started_s)

@@ -146,8 +146,10 @@ class Nearness(msgspec.Struct, frozen=True):
         points, others = np.flatnonzero(kinds == 0), np.flatnonzero(kinds > 0)
         mask[points] = self._arc_m(shapes.boxes[points, 0], shapes.boxes[points, 1]) <= self.metres
         scale = DEGREE_M * math.sqrt((1 + math.cos(math.radians(self.y)) ** 2) / 2)
-        degrees = shapely.distance(shapes.shapes[others], shapely.Point(self.x, self.y))
-        mask[others] = degrees * scale <= self.metres
+        point = shapely.Point(self.x, self.y)
+        mask[others] = _where_defined(
+            lambda some: shapely.distance(some, point) * scale <= self.metres, shapes.shapes[others]
+        )
         return mask
 
     def _arc_m(self, x: npt.NDArray[np.float64], y: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:

@@ -10,7 +10,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from elanus.base.limits import MIB
+import numpy as np
+import pyarrow.compute as pc
+
+from elanus.base.limits import MIB, RESPONSE_BYTES_MAX
 from elanus.model.channel import hash_keys
 from elanus.model.errors import BadParameterError, FieldNotFoundError, RequestError
 from elanus.model.requests import CollectionRequest, PartitionsRequest
@@ -27,6 +30,8 @@ from elanus.wire.proto.parse import parse
 
 ANALYZED_BYTES_MAX: Final = 4 * MIB
 """Limit on the total text size of a call, because every token becomes its own message."""
+_TOKEN_BYTES: Final = 64
+"""The memory of a token's message, without its term."""
 
 
 class AnalyzeRequest(CollectionRequest, frozen=True, kw_only=True):
@@ -134,7 +139,12 @@ def results(asked: AnalyzeRequest, found: Analysis) -> bytes:
     """Tokenize the texts and encode the response."""
     response = messages().RunAnalyzerResponse()
     response.status.SetInParent()
+    size_bytes = 0
     for tokens in found.each():
+        term_bytes = np.asarray(pc.binary_length(tokens.terms))[tokens.term_numbers]
+        size_bytes += _TOKEN_BYTES * len(tokens) + int(term_bytes.sum())
+        if size_bytes > RESPONSE_BYTES_MAX:
+            raise TextError(f"the tokens would exceed {RESPONSE_BYTES_MAX // MIB} MiB: analyze fewer or shorter texts")
         _add(response.results.add(), tokens, asked)
     data: bytes = response.SerializeToString()
     return data

@@ -29,6 +29,7 @@ from elanus.wire.rest.openapi import document
 from elanus.wire.rest.origin_check import refusal
 from elanus.wire.rest.parse_body import body_of
 from elanus.wire.rest.paths import PATHS, UNSERVED
+from elanus.wire.status import INTERNAL_CODE, INTERNAL_TEXT
 
 TIMED_OUT: Final = 10001
 LIMITED: Final = 1807
@@ -140,6 +141,9 @@ class RestFront:
         except ElanusError as error:
             error.__traceback__ = None  # as in `Calls.answer`: its frames hold the request in a reference cycle
             return _told(200, error.code, error.message)
+        except Exception as error:
+            self._calls.report(error)
+            return _told(500, INTERNAL_CODE, INTERNAL_TEXT)
 
 
 def _seconds(headers: Mapping[bytes, bytes]) -> float:

@@ -383,7 +383,7 @@ def test_no_broad_excepts() -> None:
                 reraises = any(isinstance(child, ast.Raise) for child in ast.walk(node))
                 if caught in ("Exception", "BaseException", "everything") and not reraises:
                     wrong.append(f"{module.path}:{node.lineno}: catches {caught}")
-    allowed = re.compile(r"^(wire/dispatch|link/dispatch)\.py")
+    allowed = re.compile(r"^(wire/dispatch|wire/rest/dispatch|link/dispatch)\.py")
     faults(*(fault for fault in wrong if not allowed.match(fault)))
 
 

@@ -1,4 +1,4 @@
-"""Holds the house in order: import order, sizes, runtime, names. A failure names file, line and rule."""
+"""Architecture rules: import order, sizes, use of the runtime, and names. A failure names the file, line and rule."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ WRAPPERS = {
     "pandas": (),
 }
 
-# The runtime: what reaches time, chance, identity, concurrency or the disk stands in base/, or here with its reason.
+# Code that accesses time, randomness, ids, concurrency or the disk belongs in base/, or is listed here with a reason.
 RUNTIME_MODULES = {
     "time",
     "random",

@@ -1,5 +1,8 @@
-"""Users with rights of every width, a request of every call, and two decisions: the gate's, and a reference's that
-reads the protocol's own options and the grants one by one."""
+"""Helpers for authorization tests: users with privileges of every scope, a request for every call, and two decision
+functions.
+
+One is the server's; the other is a reference that reads the protocol's own options and scans the grants.
+"""
 
 from __future__ import annotations
 

@@ -103,7 +103,7 @@ def check_whole(policy: Policy) -> None:
 
 
 def somebody_lost(old: Policy, new: Policy) -> bool:
-    """A reference of `takes_away`, by what has become of the policy."""
+    """A reference for `takes_away` that compares the policy before and after."""
     users = {user.name: user for user in new.users}
     groups = {group.name: set(group.privileges) for group in new.groups}
     return (

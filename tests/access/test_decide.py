@@ -1,4 +1,4 @@
-"""`Rights` beside a reference that reads the grants one by one, as Milvus's rules word them."""
+"""`Rights`, checked against a reference that scans the grants by Milvus's rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The gate decides about every call by every kind of user as its reference does."""
+"""Authorization matches the reference for every call and every kind of user."""
 
 from __future__ import annotations
 

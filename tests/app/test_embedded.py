@@ -286,7 +286,7 @@ def test_bulk_import_of_table_matches_plain_inserts(
     "uri",
     ["http://localhost:19530", Path("https://host:443"), "unix:/run/s", "localhost:19530", "", "~nobody-here/x.db"],
 )
-def test_what_is_no_path_creates_no_store(uri: str | Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_path_argument_creates_no_store(uri: str | Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for asked in (elanus.connect, elanus.address):
         with pytest.raises(StorageError):

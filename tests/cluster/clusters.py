@@ -231,7 +231,7 @@ def real_cluster(folder: Path, make_store: Callable[[Path], Service], bucket: st
 
 
 def start_store(folder: Path) -> Service:
-    """Radosgw, or what TEST_STORE names: `minio` or `moto`."""
+    """Start radosgw, or the store in TEST_STORE: `minio` or `moto`."""
     stores = {"radosgw": Radosgw, "minio": start_minio, "moto": start_moto}
     return stores[os.environ.get("TEST_STORE", "radosgw")](folder)
 

@@ -1,6 +1,6 @@
-"""The log of a cluster under test: on its objects, or on the message brokers that TEST_LOG names.
+"""The WAL of a cluster under test: on its object store, or on the message brokers in TEST_LOG.
 
-`kafka` is three brokers, of which two must have a message before it counts; `pulsar` is one process.
+`kafka` is three brokers, two of which must store a message before it is acknowledged; `pulsar` is one process.
 """
 
 from __future__ import annotations

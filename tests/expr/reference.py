@@ -1,7 +1,7 @@
-"""A dumb reference of the filter language: generated expressions that know their text and their truth on one row.
+"""A naive reference of the filter language: generated expressions with their text and per-row truth value.
 
-A `Case` is a filter text together with a function from a row (a dict of Python values, None for NULL) to True, False
-or None (UNKNOWN). The functions are written from the contract, value by value, with no columns and no parse trees.
+A `Case` is a filter text and a function from a row (a dict of Python values, None for NULL) to True, False or None
+(UNKNOWN). The functions follow the contract value by value, without columns or parse trees.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ class Rows:
 
 
 def number_at(document: Any) -> float | None:
-    """Reference: what is at the path, as a number."""
+    """Return the value at the path as a number."""
     value = document.get("p") if isinstance(document, dict) else None
     if isinstance(value, str):
         spelled = re.fullmatch(r"[ \t\r\n]*(-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?)[ \t\r\n]*", value, re.ASCII)
@@ -73,7 +73,9 @@ def number_at(document: Any) -> float | None:
 
 
 def passes(document: Any, symbol: str, constant: float) -> bool:
-    """Reference: a NULL document is UNKNOWN; what is no number is equal to none; doubles are compared as doubles."""
+    """The reference comparison: a NULL document is UNKNOWN, a non-number equals nothing, and numbers compare as
+    doubles.
+    """
     number = number_at(document)
     if document is None or number is None:
         return document is not None and symbol == "!="

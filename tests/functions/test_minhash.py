@@ -1,5 +1,4 @@
-"""MinHash signatures: bit by bit those of a plain reference, near to the overlap of the texts, and refused where none
-can be made."""
+"""MinHash signatures match a reference bit for bit, estimate Jaccard similarity, and reject invalid parameters."""
 
 from __future__ import annotations
 

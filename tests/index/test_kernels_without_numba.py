@@ -32,7 +32,7 @@ found = index.search(packed_queries([row((7, 1.0))]), 3, None, {{}})
 print(found.rows.tolist(), found.scores.tolist(), is_compiled())
 """
 
-# The reference of this kernel answers with the opposite sign, to be told from it.
+# This kernel's fallback returns the opposite sign, so that tests can distinguish them.
 KERNEL = """
 import numpy as np
 from elanus.base.jit import kernel

@@ -1,5 +1,4 @@
-"""The limiter beside a dumb reference, which lets calls stand in line, and the law that whoever sets a limit relies
-on."""
+"""The rate limiter, checked against a queue-based reference and against the rate bound that it guarantees."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Segments for the tests, and their dumb reference."""
+"""Test segments, and a naive reference of their visibility rule."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rule of the log on a broker (`elanus.wal.mq.fencing`), switched off in part, for tests that must notice it."""
+"""Mutants of the broker WAL's acceptance rule (`elanus.wal.mq.fencing`), which tests must detect."""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ if __name__ == "__main__":
     from elanus.index.scan import faiss_kernels
     from elanus.wire.proto.messages import messages
 
-    assert cluster  # loaded here, as is what a process loads when it starts to serve
+    assert cluster  # preloaded, like the modules that a server imports at startup
     settings.describe()
     faiss_kernels.library()
     messages()

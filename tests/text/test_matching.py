@@ -1,4 +1,4 @@
-"""Filters by words against a dumb reference that looks at every text and every choice of words."""
+"""Text and phrase match, checked against a brute force over every text and choice of words."""
 
 from __future__ import annotations
 

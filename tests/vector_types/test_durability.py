@@ -92,7 +92,7 @@ def as_integers(described: dict[str, Any]) -> dict[str, Any]:
 
 
 def found_share(world: Compared) -> float:
-    """Share of hits as good as the reference's tenth."""
+    """Return the fraction of hits that score at least as well as the reference's tenth."""
     found = world.client.search("near", list(map(world.asked, world.queries)), limit=10)
     shares = []
     for query, hits in zip(world.queries, found, strict=True):

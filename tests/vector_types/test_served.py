@@ -51,7 +51,7 @@ def are_close(got: Sequence[float], wanted: Sequence[float | None]) -> bool:
 
 
 class Compared:
-    """Searches of one collection beside its reference."""
+    """Compares a collection's searches with the reference."""
 
     def __init__(self, client: MilvusClient, name: str, kind: VectorKind, metric: str) -> None:
         self.client, self.name, self.kind, self.metric = client, name, kind, metric

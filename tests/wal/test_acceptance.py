@@ -1,4 +1,4 @@
-"""The rule of the log on a broker, against its literal reference, and the messages that it is computed from."""
+"""The broker WAL's acceptance rule, checked against a literal reference, and its message format."""
 
 from __future__ import annotations
 

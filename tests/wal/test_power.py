@@ -40,7 +40,7 @@ class Life(NamedTuple):
 
 @dataclass
 class World:
-    """A disk, the reference of the log on it, the last term, and whether the last life's end met it at work."""
+    """A disk, the expected contents of its log, the last term, and whether the last crash interrupted any work."""
 
     disk: ForgettingDisk = field(default_factory=ForgettingDisk)
     reference: Reference = field(default_factory=Reference)

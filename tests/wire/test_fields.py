@@ -1,4 +1,4 @@
-"""Column codecs: decode undoes encode, and both agree with a reference that goes value by value through protobuf."""
+"""Column codecs round-trip, and match a reference that uses protobuf value by value."""
 
 from __future__ import annotations
 

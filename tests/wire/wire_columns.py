@@ -1,4 +1,4 @@
-"""Random columns of every type, and a dumb reference of the field codec: protobuf, one value at a time."""
+"""Random columns of every type, and a reference field codec that uses protobuf value by value."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""S3 is found where AWS's own tools find it. The reference is botocore, which asks nobody: no call is made, and the
-address of a machine's own credentials is switched off."""
+"""S3 configuration is resolved as AWS's own tools do it.
+
+The reference is botocore, with instance metadata lookup disabled, so no request is made.
+"""
 
 from __future__ import annotations
 

@@ -78,7 +78,7 @@ def wait_for(is_so: Callable[[], bool]) -> None:
 
 
 def wait_replaced(server: LocalServer, killed: list[psutil.Process]) -> None:
-    """Until all three are there again. ReadWorkers come once the owner serves."""
+    """Wait until all three processes run again. Read workers start once the primary serves."""
 
     def are_there() -> bool:
         there = family(server)

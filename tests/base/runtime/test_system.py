@@ -1,4 +1,4 @@
-"""Threads, tasks and the folder lock of the real runtime."""
+"""Threads, tasks and the directory lock of the real runtime."""
 
 from __future__ import annotations
 

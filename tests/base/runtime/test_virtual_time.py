@@ -1,4 +1,4 @@
-"""Virtual runtime: time jumps, seeds repeat, deadlocks speak."""
+"""The virtual runtime: time jumps, seeds are reproducible, and deadlocks are reported."""
 
 from __future__ import annotations
 

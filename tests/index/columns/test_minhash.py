@@ -1,4 +1,4 @@
-"""MinHash signatures are found as a row-by-row reference finds them, by a scan and by MINHASH_LSH alike."""
+"""MinHash search, by scan and by MINHASH_LSH, checked against a row-by-row reference."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists of vectors: the sum of best matches, against a reference in plain loops."""
+"""Vector arrays: MAX_SIM and element search, checked against plain loops."""
 
 from __future__ import annotations
 

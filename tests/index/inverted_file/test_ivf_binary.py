@@ -1,4 +1,4 @@
-"""BIN_IVF_FLAT: its kernel against the reference, whatever the width, the metric and the mask."""
+"""The BIN_IVF_FLAT kernel matches its NumPy fallback for any dimension, metric and mask."""
 
 from __future__ import annotations
 

@@ -80,8 +80,10 @@ def test_postings_scores_match_column_scan(seed: int, growth: float, k1: float, 
 @given(st.integers(0, 1 << 20), st.integers(0, ROWS), st.sampled_from([Metric.IP, Metric.BM25]))
 @example(16276, 89, Metric.BM25)
 def test_index_of_first_rows_plus_scan_covers_all_rows(seed: int, known: int, metric: Metric) -> None:
-    """An interim index, whose head has `known` rows, is what a look through the column is. By the kernel's reference:
-    compiled code may round a score that is halfway between two float32 the other way."""
+    """An interim index over the first `known` rows matches a column scan.
+
+    Uses the NumPy fallback, because compiled code may round a score halfway between two float32 values differently.
+    """
     column, _ = texts(seed % 3)
     random = np.random.default_rng(seed)
     params: dict[str, object] = {K1: 1.2, B: 0.75, MEAN_LENGTH: 30.0} if metric is Metric.BM25 else {}

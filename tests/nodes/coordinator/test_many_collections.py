@@ -81,7 +81,7 @@ def test_work_per_collection_does_not_grow_with_their_number(monkeypatch: pytest
 
 
 @pytest.mark.slow
-def test_a_collection_that_is_asked_for_during_a_start_is_served_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_collection_requested_during_startup_is_served_first(monkeypatch: pytest.MonkeyPatch) -> None:
     reconcile, count, load_s = Placement.reconcile, 4 * PLACEMENTS_MAX, 3.0
 
     async def scenario(world: World) -> None:

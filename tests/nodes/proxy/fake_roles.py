@@ -564,7 +564,7 @@ class FakeCoordinator:
 
 
 class Bench:
-    """A proxy over the reference."""
+    """A proxy in front of the fake roles."""
 
     def __init__(self) -> None:
         self.clock = StillClock()

@@ -1,4 +1,4 @@
-"""Rows go in and come out again: the paths of insert, search, query, delete and upsert over the reference."""
+"""The proxy's insert, search, query, delete and upsert paths, in front of the fake roles."""
 
 from __future__ import annotations
 

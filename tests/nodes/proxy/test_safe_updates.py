@@ -1,4 +1,4 @@
-"""Conditional upserts and changes at a path, over the reference: what is written, what is told, and what is refused."""
+"""Conditional upserts and path updates in the proxy: writes, replies and errors."""
 
 from __future__ import annotations
 

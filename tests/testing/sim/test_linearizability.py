@@ -1,4 +1,4 @@
-"""The checker of client histories, against a dumb reference that tries every order."""
+"""The linearizability checker, checked against a brute force over all orders."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ def test_nulls_among_options_are_dropped_and_those_in_rows_are_kept() -> None:
 
 
 @pytest.mark.parametrize("body", [b"[]", b"{", b"nul", b'{"dbName": "\xe9"}', b'{"x": NaN}'])
-def test_what_is_no_json_object_is_rejected(body: bytes) -> None:
+def test_body_that_is_not_a_json_object_is_rejected(body: bytes) -> None:
     with pytest.raises(BadFormatError):
         body_of(bodies.Body, body)
 

@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from elanus.model.columns import Column
+from elanus.model.errors import BadParameterError
 from elanus.model.reads import Aggregate, Hits, OrderKey
 from elanus.search.grouping.reduce import gathered
 from elanus.search.merging.facets import COUNT_ID, SCORE_ID, BoundLevel, Buckets, buckets_of, metric_id
@@ -161,3 +162,10 @@ def test_buckets(queries: list[list[Row]], asked: list[BoundLevel]) -> None:
     grouped = taken(msgspec.structs.replace(hits, groups=Column(codes)), places, together)
     found = buckets_of(grouped, asked)
     assert nested([found[0]._replace(hits=together[found[0].hits])], len(queries)) == expected
+
+
+def test_an_overflowing_sum_is_an_error() -> None:
+    fields = {101: Column(np.zeros(2, np.int64)), 102: Column(np.full(2, 2**62, np.int64))}
+    hits = Hits(counts=np.array([2]), keys=Column(np.arange(2)), scores=np.ones(2, np.float32), fields=fields)
+    with pytest.raises(BadParameterError, match="overflows Int64"):
+        buckets_of(hits, [BoundLevel((101,), 1, (Aggregate("sum", 102),))], None)

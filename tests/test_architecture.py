@@ -108,7 +108,7 @@ LAZY_IMPORTS = {
     "exchange/lancedb_chroma.py": {"chromadb", "lancedb"},
     "exchange/importing.py": {"pymilvus"},
     "exchange/client.py": {"pymilvus", "grpc"},
-    "exchange/file_readers.py": {"python_calamine"},
+    "exchange/workbooks.py": {"python_calamine", "openpyxl"},
     "functions/providers/http.py": {"urllib3"},
     "functions/providers/google_account.py": {"google", "urllib3"},
     "functions/providers/minilm.py": {"huggingface_hub"},

@@ -123,7 +123,7 @@ def plain_buckets(rows: list[Row], found: list[BoundLevel]) -> list[Any]:
 
 
 def nested(found: list[Buckets], parent_count: int) -> list[list[Any]]:
-    """For each parent its buckets, as the reference has them."""
+    """Return each parent's buckets in the reference's format."""
     if not found:
         return [[] for _ in range(parent_count)]
     level, *below = found

@@ -290,7 +290,9 @@ class Execution:
             nearest = await self._nearest(one, k)
             cost_us = nearest.rows.size * (HIT_US + BYTE_US * row_bytes(one.reader, read.output_field_ids))
             if k == one.first_k and nearest.rows.size > SMALL_ROWS and read.output_field_ids:
-                check_answer(read, taken_bytes(one.reader, read.output_field_ids, nearest.rows[nearest.rows >= 0]))
+                found = nearest.rows[nearest.rows >= 0]
+                rows = found if one.lists is None else one.lists.rows_of(found)
+                check_answer(read, taken_bytes(one.reader, read.output_field_ids, rows))
             hits = await run_weighed(
                 self._compute, cost_us, self.as_hits, one, nearest, read.output_field_ids, read.at_timestamp
             )

@@ -22,6 +22,8 @@ from elanus.testing.harness.standalone import World
 from tests.containment.stores import ROW_COUNT
 from tests.nodes.node_calls import refused, run
 
+pytestmark = pytest.mark.slow
+
 REASON = "the process died 2 times during"
 
 
@@ -76,7 +78,6 @@ async def flushed(world: World, row_count: int, index_type: str = "FLAT") -> Cli
     return client
 
 
-@pytest.mark.slow
 def test_build_fails_and_stays_failed() -> None:
     async def scenario(world: World) -> None:
         with Trap(DataNode, "build") as trap:

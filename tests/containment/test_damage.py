@@ -19,7 +19,9 @@ CODEC = Options(codec=True)
 def cells(*kinds: str) -> list[object]:
     """Return every kind with every damage; each kind meets one damage in the quick tier."""
     return [
-        pytest.param(kind, damage, marks=pytest.mark.slow if row % 3 == column else pytest.mark.extended)
+        pytest.param(
+            kind, damage, marks=pytest.mark.slow if row % 3 == column else [pytest.mark.extended, pytest.mark.soak]
+        )
         for row, kind in enumerate(kinds)
         for column, damage in enumerate(DAMAGES)
     ]

@@ -26,14 +26,15 @@ SHARED = ("metadata", "cluster id", "wal")
 DAMAGES = ("flipped", "truncated", "missing", "older")
 UNDETECTED = {("checkpoint", "missing"), ("checkpoint", "older")}
 """Nothing names a checkpoint, and every start writes a new one."""
+QUICK = {("vectors", "flipped"), ("metadata", "missing"), ("wal", "truncated")}
 Capture = pytest.CaptureFixture[str]
 
 
 def cells() -> Iterator[Any]:
-    for row, kind in enumerate((*DATA, "manifest", *DERIVED, *SHARED)):
-        for column, damage in enumerate(DAMAGES):
+    for kind in (*DATA, "manifest", *DERIVED, *SHARED):
+        for damage in DAMAGES:
             if (kind, damage) not in UNDETECTED:
-                is_quick = row % 2 == 1 and (row // 2) % 4 == column
+                is_quick = (kind, damage) in QUICK
                 yield pytest.param(kind, damage, marks=pytest.mark.slow if is_quick else pytest.mark.extended)
 
 

@@ -81,7 +81,7 @@ def test_reserve_is_released_slice_by_slice_and_restored(tmp_path: Path, monkeyp
     assert stored_bytes() == SLICE_COUNT * SLICE_BYTES
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_degraded_server_answers_200_and_says_why(
     template: Template, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

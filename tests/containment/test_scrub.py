@@ -17,6 +17,8 @@ from elanus.testing.harness.standalone import Options, World, play
 from tests.containment.stores import DAMAGES, LIVE_IDS, disk_of, fill, keys_of, path_of, reasons
 from tests.nodes.node_calls import refused, run
 
+pytestmark = pytest.mark.slow
+
 INTERVAL_S = 60.0
 
 
@@ -25,7 +27,6 @@ def scrubbed(context: ProcessContext) -> ProcessContext:
     return replace(context, settings=msgspec.structs.replace(context.settings, storage=storage))
 
 
-@pytest.mark.slow
 def test_scrub_replaces_derived_files_and_quarantines_for_data() -> None:
     async def scenario(world: World) -> None:
         client, other = await fill(world)
@@ -63,7 +64,6 @@ def test_scrub_fetches_a_damaged_cached_copy_again() -> None:
     run(scenario, parts=lambda context: CachingRoles(scrubbed(context)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["flipped", "missing"])
 def test_read_that_fetches_a_damaged_file_quarantines(damage: str) -> None:
     async def scenario(world: World) -> None:

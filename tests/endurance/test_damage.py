@@ -1,10 +1,10 @@
 """File corruption in a stopped store: the server names the damaged file or returns correct results.
 
 For every file, and several offsets in it, a server starts on a copy with a flipped byte, a truncation or the file
-removed. It must refuse to start or stop while loading, naming the file; or truncate a torn tail and report it; or, if
-the data is no longer needed (flushed WAL, free pages, an older manifest), return exactly the earlier results. A wrong
-result, a hang, or an error that names no file is a failure. A torn tail may lose only unacknowledged bytes, after the
-last synced frame.
+removed. It must refuse to start or quarantine the collection, naming the file; or truncate a torn tail and report it;
+or, if the data is no longer needed (flushed WAL, free pages, an older manifest), return exactly the earlier results. A
+wrong result, a hang, or an error that names no file is a failure. A torn tail may lose only unacknowledged bytes, after
+the last synced frame.
 """
 
 from __future__ import annotations
@@ -153,6 +153,7 @@ def damages(path: Path, dice: random.Random) -> dict[str, Callable[[Path], objec
 
 
 KINDS = {
+    "marks": r"^wal/marks\.json$",
     "log": r"^wal/",
     "manifest": r"manifests/",
     "scalars": r"scalars",
@@ -162,6 +163,7 @@ KINDS = {
     "snapshot": r"catalog/",
     "catalog": r"^meta",
     "identity": r"^objects/cluster\.object$",
+    "reserve": r"^reserve/",
 }
 
 
@@ -183,7 +185,7 @@ def names_the_file(said: str, name: str) -> bool:
 
 def tells_of_damage(said: str, name: str) -> bool:
     """Return whether the text names the file and describes the damage."""
-    words = ("damaged", "is gone", "not found", "bytes instead")
+    words = ("damaged", "is gone", "is missing", "not found", "bytes instead")
     return names_the_file(said, name) and any(word in said for word in words)
 
 
@@ -250,7 +252,7 @@ def test_every_file_in_several_ways(store: Store, tmp_path: Path, kind: str) -> 
     dice = random.Random(SEED)
     names = [name for name in files(store) if kind_of(name) == kind]
     # Catalog checkpoints are not read while the catalog exists, so the newest represents them all.
-    names = names[-1:] if kind == "snapshot" else names
+    names = names[-1:] if kind in ("snapshot", "reserve") else names
     cases = [(name, way, damage) for name in names for way, damage in damages(store.folder / name, dice).items()]
     assert cases
     drill(store, cases, tmp_path / "copy")

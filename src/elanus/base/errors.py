@@ -54,7 +54,7 @@ class ElanusError(Exception):
 class InvariantError(ElanusError):
     """An invariant was violated, so execution must not continue.
 
-    Inside `base.runtime.error_isolation` only the affected operation fails; elsewhere the process exits.
+    It fails the request, job, loop step or shard that met it. Only in a task outside of those does the process exit.
     """
 
     code = 5

@@ -17,6 +17,7 @@ from elanus.app.config.settings import ServerSettings, Settings, SettingsError
 from elanus.app.server.health import bind
 from elanus.app.server.serve import EXIT_FAILED, EXIT_WRONG_SETTINGS, Companion, Running, forever, run, run_and_leave
 from elanus.base.errors import InUseError, StorageError
+from tests.app.server.test_health import get
 
 QUIET = Settings(server=ServerSettings(metrics_port=-1))
 
@@ -128,3 +129,20 @@ def test_metrics_port_is_released_on_shutdown() -> None:
     assert told[0].metrics_port > 0
     with contextlib.closing(socket.create_server(("127.0.0.1", told[0].metrics_port))):
         pass
+
+
+def test_server_is_live_but_not_ready_while_it_starts() -> None:
+    with bind("127.0.0.1", 0, "x") as free:
+        port = free.getsockname()[1]
+    settings = Settings(server=ServerSettings(host="127.0.0.1", metrics_port=port))
+    seen: list[tuple[int, bytes]] = []
+
+    async def probe() -> None:
+        seen.extend([await asyncio.to_thread(get, port, path) for path in ("/livez", "/healthz")])
+
+    async def start(_: Settings) -> MemoryServer:
+        await probe()
+        return MemoryServer(settings)
+
+    run(start, settings, Companion(lambda _: None, probe))
+    assert seen == [(200, b"OK"), (503, b"starting"), (200, b"OK"), (200, b"OK")]

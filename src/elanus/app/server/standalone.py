@@ -1,7 +1,8 @@
 """The composition root of standalone mode: all roles in one process on one data directory, calling directly.
 
 Components start bottom-up and stop in reverse order. The directory holds `LOCK` (held while the process lives),
-`meta.db` (the catalog), `wal/` (WAL files) and `objects/` (sealed data).
+`meta.db` (the catalog), `wal/` (WAL files), `objects/` (sealed data), `jobs/` (the crash journal) and `reserve/` (space
+for a full disk).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A file that was cut short, removed or replaced by an older copy can be valid in itself. So the server notes in
 `wal/marks.json` how far the metadata store and each WAL have come, after each start and each clean stop, and refuses a
-store that is behind its marks. The marks are a lower bound only: they are not synced, and a store without them opens.
+store that is behind its marks. The marks are a lower bound only: they are not synced, and damaged ones are ignored.
 
 If the last WAL batch has its full length but fails its checksum, its file is kept in `torn/` before recovery drops the
 batch. It is reported for as long as that file is there.
@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, NoHardLinksError, StorageError
 from elanus.base.runtime.interfaces import Files
 from elanus.meta.catalog import stored
@@ -54,8 +55,9 @@ class StoreMarks:
         self.channels = [ChannelFiles(files, f"{folder}/wal", name) for name in names]
         self._marks = _Marks()
         with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
-            marks = msgspec.json.decode(files.read(self._path), type=_Marks)
-            self._marks = marks if marks.cluster_id == self._cluster_id else _Marks()
+            marks, checksum = msgspec.json.decode(files.read(self._path), type=tuple[_Marks, int])
+            if marks.cluster_id == self._cluster_id and checksum == _checksum(marks):
+                self._marks = marks
 
     def outdated_metadata(self) -> str:
         """Return why the metadata store, as just opened, must be an older copy; empty if nothing says so."""
@@ -107,8 +109,9 @@ class StoreMarks:
             for channel in self.channels
             for name in channel.names()[-1:]
         }
+        marks = _Marks(self._cluster_id, self._revision, newest)
         with suppress(DiskFullError, StorageError):
-            self._write(self._path, msgspec.json.encode(_Marks(self._cluster_id, self._revision, newest)), syncs=False)
+            self._write(self._path, msgspec.json.encode((marks, _checksum(marks))), syncs=False)
 
     def _write(self, path: str, data: bytes, *, syncs: bool) -> None:
         temporary = f"{self._path}.new"
@@ -121,6 +124,10 @@ class StoreMarks:
         finally:
             file.close()
         self._files.rename(temporary, path)
+
+
+def _checksum(marks: _Marks) -> int:
+    return crc32(msgspec.json.encode(marks))
 
 
 def torn_batches(files: Files, folder: str) -> list[str]:

@@ -73,7 +73,6 @@ from elanus.nodes.coordinator.jobs.quarantine import Quarantine
 from elanus.nodes.coordinator.jobs.settled_shards import SettledShards
 from elanus.nodes.coordinator.jobs.task_slots import Workers
 from elanus.nodes.coordinator.metadata.catalog import Catalog
-from elanus.nodes.crash_journal import JobCrashedError
 from elanus.nodes.protocols.contracts import CompactTask, Data
 from elanus.nodes.task_cost import build_s, merge_s
 
@@ -449,7 +448,7 @@ class Background:
         try:
             estimated_s = build_s(entry, _field(planned, definition))
             return await self._workers.build(vchannel, estimated_s, definition, newest)
-        except (IndexBuildError, JobCrashedError) as error:
+        except IndexBuildError as error:
             # The segment is searched without the index, and DescribeIndex reports the failure.
             self._note_failure(vchannel, entry.segment_id, definition.index_id, error.message)
             return None
@@ -593,7 +592,6 @@ class Background:
         self, collection: Collection, compaction_id: int, asked: CompactRequest, key: FieldSchema | None
     ) -> int:
         """Plan a manual compaction, or a clustering compaction by `key`. Return the number of merges."""
-        self._quarantine.check(collection.collection_id)
         bytes_max = min(asked.target_bytes or self._limits.segment_bytes_max, self._limits.segment_bytes_max)
         merges: list[Merge] = []
         for vchannel in collection.vchannels:

@@ -85,7 +85,7 @@ def test_settings_error_is_permanent_only_during_startup(serves: bool, monkeypat
             raise SettingsError("the bucket is gone")
         return MemoryServer(QUIET, fails=SettingsError("the bucket is gone"))
 
-    monkeypatch.setattr("elanus.app.server.serve.leave", sys.exit)  # what ends a process would end the tests
+    monkeypatch.setattr("elanus.app.server.serve.leave", sys.exit)  # exiting would also end the test run
     told = io.StringIO()
     with pytest.raises(SystemExit) as ended:
         run_and_leave(start, QUIET, Companion(lambda _: None, forever), told)

@@ -27,7 +27,7 @@ TIER := extended and not soak
 
 .PHONY: help setup lock demo serve lint types check test properties ci test-long test-extended test-drills test-timed \
 	test-concurrent test-beside test-serial test-waiting test-alone test-seeds test-package test-bare test-newest \
-	test-cluster test-brokers docs docs-reference bench sim sim-hunt clean
+	test-versions test-integrations test-cluster test-brokers docs docs-reference bench sim sim-hunt clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -69,7 +69,7 @@ test: $(READY_DEV) ## All tests that need neither root nor system packages
 properties: $(READY_DEV) ## Search for new examples that break a property; other runs always use the same ones
 	@HYPOTHESIS_PROFILE=hunt $(PY) -m pytest -n auto -m "hypothesis and not extended" $(ARGS)
 
-ci: lint types docs test-extended test-timed test-concurrent test-newest ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
+ci: lint types docs test-extended test-timed test-concurrent test-newest test-versions test-integrations ## What CI runs after `make test`: extended tests, a cluster, brokers, the wheel
 
 test-long: $(READY_DEV) ## Every extended test with all its cases, the soak tests, and an install on a bare system: hours
 	@$(MAKE) --keep-going TIER=extended test-extended test-timed test-concurrent test-bare
@@ -110,6 +110,12 @@ test-newest: $(READY_NEWEST) ## Client-facing tests with the newest pymilvus, in
 	@ELANUS_OTHER_CLIENT=$(NEWEST) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
 	@ELANUS_OTHER_CLIENT=$(PY) $(NEWEST) -m pytest $(WORKERS) -m "not extended" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
 	@$(NEWEST) -m pytest tests/docs
+
+test-versions: $(READY_DEV) ## Smoke-test every feature with the lowest and the newest versions of all dependencies; part of `make ci`
+	@$(PY) tools/check_environments.py lowest newest
+
+test-integrations: $(READY_DEV) ## Run the examples for LangChain, LlamaIndex, Haystack and mem0 with their newest versions; part of `make ci`
+	@$(PY) tools/check_environments.py integrations
 
 test-cluster: $(READY_DEV) ## Kill, pause and partition a real cluster on this machine; LOG=kafka or LOG=pulsar puts its WAL there
 	@sh tools/cluster_services.sh

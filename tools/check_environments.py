@@ -48,15 +48,13 @@ def install(directory: Path, *arguments: str) -> Path:
 
 
 def run(python: Path, program: Path, directory: Path) -> str:
-    """Run a program in `directory` and return its output. Exits if it fails."""
-    # Another numba version would overwrite the source tree's cache of compiled kernels.
-    private = {"MEM0_DIR": str(directory), "NUMBA_CACHE_DIR": str(directory / "numba")}
-    environment = os.environ | NO_TELEMETRY | private
+    """Run a program in `directory` and return its standard output. Exits, showing all output, if it fails."""
+    environment = os.environ | NO_TELEMETRY | {"MEM0_DIR": str(directory)}
     done = subprocess.run(
-        [python, program], cwd=directory, env=environment, text=True, stdout=subprocess.PIPE, timeout=RUN_S_MAX
+        [python, program], cwd=directory, env=environment, text=True, capture_output=True, timeout=RUN_S_MAX
     )
     if done.returncode:
-        raise SystemExit(f"{done.stdout}{program.name} failed with exit code {done.returncode}")
+        raise SystemExit(f"{done.stderr}{done.stdout}{program.name} failed with exit code {done.returncode}")
     return done.stdout.strip()
 
 

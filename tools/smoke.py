@@ -30,6 +30,7 @@ from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusC
 import elanus
 from elanus.app import cli
 from elanus.base.runtime.system import real_runtime
+from elanus.functions.compiled import minhash
 from elanus.objects.remote import Location, connect_library
 from elanus.wal.mq.kafka import KafkaBroker, KafkaLocation
 from elanus.wal.mq.pulsar import PulsarBroker
@@ -50,8 +51,8 @@ DENSE_INDEXES: dict[str, dict[str, Any]] = {
     "IVF_PQ": {"nlist": 4, "m": 8, "nbits": 4},
     "IVF_RABITQ": {"nlist": 4},
     "SCANN": {"nlist": 4},
-    "DISKANN": {},
 }
+"""DISKANN is left out: it needs only numba, and compiling its kernels takes a minute. `compiled_kernel` tries numba."""
 BINARY_INDEXES: dict[str, dict[str, Any]] = {"BIN_IVF_FLAT": {"nlist": 4}, "HNSW": {"M": 8, "efConstruction": 32}}
 SCALAR_INDEXES = {"number": "STL_SORT", "tags": "INVERTED", "label": "NGRAM", "place": "RTREE"}
 FILTERS = {
@@ -192,7 +193,9 @@ def rest(client: MilvusClient, uri: str) -> None:
 
 def tables(client: MilvusClient, uri: str) -> None:
     table = pa.table({"id": [1, 2], "name": ["größe", "b"], "vector": [[1.0, 0.5], [0.5, 1.0]]})
+    client.create_collection("table", 2, consistency_level="Strong")
     elanus.write(client, "table", table)
+    expect(elanus.read(client, "table").read_all().num_rows, 2, "elanus.read")
     workbook = openpyxl.Workbook()
     for row in (("id", "name", "vector"), (1, "größe", "[1.0, 0.5]"), (2, "b", "[0.5, 1.0]")):
         workbook.active.append(row)
@@ -210,6 +213,12 @@ def backup(client: MilvusClient, uri: str) -> None:
     command("restore", "backups", "--to", uri, "--token", TOKEN, "--collection", "dense")
     client.load_collection("dense")
     expect(count(client, "dense"), ROWS)
+
+
+def compiled_kernel(client: MilvusClient, uri: str) -> None:
+    numbers = np.arange(1, 9, dtype=np.uint64)
+    arguments = (numbers, np.array([0, 3, 8]), minhash.Permutations(numbers << np.uint64(50), numbers))
+    expect(minhash.smallest(*arguments).tolist(), minhash.smallest_numpy(*arguments).tolist())
 
 
 def external_clients(client: MilvusClient, uri: str) -> None:
@@ -254,7 +263,16 @@ def main() -> None:
     failed = []
     with server() as uri:
         client = MilvusClient(uri, token=TOKEN)
-        for step in (filters_and_text, vector_indexes, analyzers, rest, tables, backup, external_clients):
+        for step in (
+            filters_and_text,
+            vector_indexes,
+            analyzers,
+            rest,
+            tables,
+            backup,
+            compiled_kernel,
+            external_clients,
+        ):
             try:
                 step(client, uri)
                 print(f"ok {step.__name__}")

@@ -134,5 +134,8 @@ def hamming(query: Bytes, vectors: Bytes) -> npt.NDArray[np.int32]:
     faiss = library()
     out = np.empty(len(vectors), np.int32)
     pointer = faiss.swig_ptr
-    faiss.hammings(pointer(query), pointer(vectors), 1, len(vectors), vectors.shape[1], pointer(out))
+    try:
+        faiss.hammings(pointer(query), pointer(vectors), 1, len(vectors), vectors.shape[1], pointer(out))
+    except RuntimeError:  # faiss 1.14 takes only multiples of 64 bits
+        np.bitwise_count(vectors ^ query).sum(axis=1, dtype=np.int32, out=out)
     return out

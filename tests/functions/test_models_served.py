@@ -200,7 +200,7 @@ def test_model_reranks_hits(client: MilvusClient, models: ModelServer, texts: st
 
 
 def test_reranker_failure_is_reported(client: MilvusClient, models: ModelServer, texts: str) -> None:
-    models.faults += [Fault(413, '{"error": "batch size 6 > 2", "error_type": "validation"}')]
+    models.faults += [Fault(413, '{"error": "batch size 6 > 2", "error_type": "validation"}')] * 3  # 6, 3, 1 texts
     with pytest.raises(MilvusException, match=r"tei at .*: 413 batch size 6 > 2"):
         client.search(texts, [[0.0, 0.0]], anns_field="other", limit=6, ranker=reranker(models, ["a"]))
 

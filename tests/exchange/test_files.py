@@ -22,7 +22,16 @@ from elanus.exchange.coercion import fit
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import Choices, open_source
-from elanus.exchange.proposal import FieldProposal, Proposal, ProposalError, propose, read_proposal, shown, survey
+from elanus.exchange.proposal import (
+    FieldProposal,
+    Proposal,
+    ProposalError,
+    TextColumns,
+    propose,
+    read_proposal,
+    shown,
+    survey,
+)
 from elanus.exchange.table_detection import RowFault
 from elanus.exchange.value_parsing import DateOrder, Spelling, convert, trimmed
 from elanus.model.schema import CollectionSchema
@@ -83,7 +92,7 @@ SPELLINGS: dict[str, Rewrite] = {
 def taken(*paths: Path, asked: Sequence[str] = (), embed: str = "") -> tuple[Proposal, pa.Table, list[RowFault]]:
     """Return the proposed schema for the files, the converted rows and the rejected rows."""
     sources = [open_source(str(path), Choices()) for path in paths]
-    proposal = propose("films", survey(sources, lambda count: None), sources, asked, embed)
+    proposal = propose("films", survey(sources, lambda count: None), sources, asked, TextColumns(embed))
     fitted = [
         fit(source.path, piece, proposal, is_text=source.is_text, is_json=source.is_json)
         for source in sources
@@ -192,11 +201,11 @@ def test_vectors_json_and_keys_are_inferred(tmp_path: Path) -> None:
 def test_full_text_column_can_be_chosen_beside_an_embedded_one(tmp_path: Path) -> None:
     sources = [open_source(str(save(tmp_path, "id,Title,plot\n1,Ran,an old lord divides his realm\n")), Choices())]
     found = survey(sources, lambda count: None)
-    proposal = propose("films", found, sources, (), "plot", words="Title")
+    proposal = propose("films", found, sources, (), TextColumns("plot", "Title"))
     assert (proposal.embed, proposal.words) == ("plot", "title")
-    assert list(propose("films", found, sources, (), "", words="Title").fields) == ["id", "title", "plot"]
+    assert list(propose("films", found, sources, (), TextColumns("", "Title")).fields) == ["id", "title", "plot"]
     with pytest.raises(ProposalError, match="no text column id to index"):
-        propose("films", found, sources, (), "", words="id")
+        propose("films", found, sources, (), TextColumns("", "id"))
 
 
 def test_key_inference_with_uint64_and_several_files(tmp_path: Path) -> None:
@@ -266,7 +275,7 @@ def test_long_texts_and_lists_with_nulls(tmp_path: Path) -> None:
     assert table["months"].to_pylist() == [gaps, [3] * 12]
     assert read_proposal(shown(proposal, {})) == proposal
     sources = [open_source(str(path), Choices())]
-    earlier = propose("long", survey(sources, lambda count: None), sources, (), "", has_later_types=False)
+    earlier = propose("long", survey(sources, lambda count: None), sources, (), TextColumns(), has_later_types=False)
     assert [field.type for field in earlier.fields.values()] == ["INT64", "VARCHAR", "JSON"]
 
 

@@ -22,7 +22,7 @@ from elanus.exchange.coercion import fit
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.exporting import export
 from elanus.exchange.file_readers import Choices, open_source
-from elanus.exchange.proposal import fitted, propose, read_proposal, survey
+from elanus.exchange.proposal import TextColumns, fitted, propose, read_proposal, survey
 from elanus.model.schema import CollectionSchema, FieldSchema
 from elanus.model.types import DataType
 from tests.exchange.test_files import PLAIN, save, taken
@@ -169,7 +169,7 @@ def test_an_exported_csv_comes_back_exactly(tmp_path_factory: pytest.TempPathFac
     source = open_source(path, Choices())
     found = survey([source], lambda count: None)
     (piece,) = source.read()
-    batch, faults = fit(path, piece, fitted(schema, propose("c", found, [source], (), "")), is_text=True)
+    batch, faults = fit(path, piece, fitted(schema, propose("c", found, [source], (), TextColumns())), is_text=True)
     assert (batch.to_pylist(), faults) == (table.to_pylist(), ())
 
 

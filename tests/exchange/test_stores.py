@@ -13,7 +13,7 @@ import elanus
 from elanus.exchange.copying import CopyError, copy_collection
 from elanus.exchange.delimited import UnreadableError
 from elanus.exchange.file_readers import Choices, TableSource, open_source
-from elanus.exchange.proposal import propose, survey
+from elanus.exchange.proposal import TextColumns, propose, survey
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +44,7 @@ def test_copying_a_whole_collection(client: MilvusClient) -> None:
 
 def check(source: TableSource) -> None:
     """Assert that the source's schema is inferred and its rows are read unchanged."""
-    proposal = propose("c", survey([source], lambda count: None), [source], (), "")
+    proposal = propose("c", survey([source], lambda count: None), [source], (), TextColumns())
     fields = {name: field.type for name, field in proposal.fields.items()}
     assert fields | {"id": "VARCHAR", "embedding": "FLOAT_VECTOR", "year": "INT64"} == fields
     assert proposal.key[0] == "id"

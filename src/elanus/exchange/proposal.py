@@ -212,19 +212,25 @@ def collection_name(paths: Sequence[str]) -> str:
     return field_names([stem])[stem]
 
 
+class TextColumns(NamedTuple):
+    """The columns that the user chose to embed and to index for full-text search; empty for no choice."""
+
+    embed: str = ""
+    words: str = ""
+
+
 def propose(
     collection: str,
     found: Surveyed,
     sources: Sequence[TableSource],
     asked: Sequence[str],
-    embed: str,
+    texts: TextColumns,
     *,
-    words: str = "",
     has_later_types: bool = True,
 ) -> Proposal:
     """Propose a collection for these rows. Without `has_later_types`, it uses no type that needs Milvus 3.
 
-    Raises UnreadableError if a number or date is ambiguous, and ProposalError if `embed` or `words` is not a text
+    Raises UnreadableError if a number or date is ambiguous, and ProposalError if one of `texts` is not a text
     column.
     """
     # A column with neither name nor values is blank space next to the table.
@@ -241,8 +247,8 @@ def propose(
         fields = {key: msgspec.structs.replace(fields[key], key=True), **{k: v for k, v in fields.items() if k != key}}
     else:
         fields = {_free("id", fields): FieldProposal("INT64", key=True, auto=True), **fields}
-    embedded = _text_field(embed, "embed", names, fields) if embed else ""
-    words = _text_field(words, "index for full-text search", names, fields) if words else ""
+    embedded = _text_field(texts.embed, "embed", names, fields) if texts.embed else ""
+    words = _text_field(texts.words, "index for full-text search", names, fields) if texts.words else ""
     if not embedded and not words and not any(field.data_type.is_vector for field in fields.values()):
         words = _wordiest(columns, names, fields)
         if not words:

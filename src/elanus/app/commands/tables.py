@@ -31,6 +31,7 @@ from elanus.exchange.proposal import (
     FAULTS_SHOWN,
     Proposal,
     Surveyed,
+    TextColumns,
     collection_name,
     fitted,
     has_proved,
@@ -131,10 +132,8 @@ def _take_in(given: argparse.Namespace, sources: Sequence[TableSource]) -> None:
     if given.schema:
         proposal = read_proposal(Path(given.schema).read_text(encoding="utf-8-sig"))
     else:
-        name, embed = given.into or collection_name(given.files), given.embed or ""
-        proposal = propose(
-            name, found, sources, asked, embed, words=given.words or "", has_later_types=has_later_types()
-        )
+        name, texts = given.into or collection_name(given.files), TextColumns(given.embed or "", given.words or "")
+        proposal = propose(name, found, sources, asked, texts, has_later_types=has_later_types())
     if given.dry_run and not os.path.exists(given.to) and "://" not in given.to:
         sys.stdout.write(_shown(proposal, found, sources))
         return

@@ -4,7 +4,7 @@ There are four sources, each overriding the previous: the defaults below, a TOML
 section), environment variables (`ELANUS_<SECTION>_<NAME>`), and command-line flags. An invalid name or value in any of
 them aborts startup with a `SettingsError` that names the setting, its source and the valid values.
 
-Each setting's annotation holds its description and bounds, from which `elanus settings`, `docs/settings.md` and the
+Each setting's annotation holds its description and bounds, from which `elanus settings`, its manual page and the
 error messages are generated.
 """
 
@@ -134,7 +134,7 @@ class ServerSettings(Section, frozen=True, kw_only=True):
 
 
 class AccessSettings(Section, frozen=True, kw_only=True):
-    """Authentication and role-based access control (RBAC). See docs/security.md."""
+    """Authentication and role-based access control (RBAC). See docs/guides/security.md."""
 
     enabled: Annotated[
         bool,
@@ -175,7 +175,7 @@ class StorageSettings(Section, frozen=True, kw_only=True):
         Meta(
             description="Comma-separated URLs (s3://BUCKET/PREFIX, az://…, gs://…, file:///DIRECTORY) outside the "
             "store to which clients may export snapshots and from which they may restore them, including "
-            "paths below them. Empty: only directories within the store. See docs/backup.md."
+            "paths below them. Empty: only directories within the store. See docs/guides/backup.md."
         ),
     ] = ""
 
@@ -484,7 +484,7 @@ def explain(name: str) -> str:
 
 
 def markdown() -> str:
-    """Return the text of docs/settings.md."""
+    """Return the text of docs/reference/settings.md."""
     lines = [
         "# Settings",
         "",

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
 import json
 import os
 import re
@@ -28,7 +27,6 @@ import pyarrow as pa
 from pymilvus import AnnSearchRequest, DataType, Function, FunctionType, MilvusClient, RRFRanker
 
 import elanus
-from elanus.app import cli
 from elanus.base.runtime.system import real_runtime
 from elanus.functions.compiled import minhash
 from elanus.objects.remote import Location, connect_library
@@ -108,8 +106,7 @@ def index(client: MilvusClient, name: str, field: str, kind: str, **options: Any
 
 
 def command(*words: str) -> None:
-    with contextlib.redirect_stdout(io.StringIO()):
-        cli.main(words)
+    subprocess.run([sys.executable, "-m", "elanus", *words], check=True, stdout=subprocess.DEVNULL)
 
 
 def filters_and_text(client: MilvusClient, uri: str) -> None:
@@ -276,7 +273,7 @@ def main() -> None:
             try:
                 step(client, uri)
                 print(f"ok {step.__name__}")
-            except (Exception, SystemExit):
+            except Exception:
                 traceback.print_exc()
                 failed.append(step.__name__)
         client.close()

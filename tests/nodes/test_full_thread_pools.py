@@ -74,7 +74,7 @@ def test_follower_retries_decoding_without_missing_records() -> None:
         following.start()
         applied: list[Position] = []
         apply = followed.apply
-        followed.apply = lambda record, position: (applied.append(position), apply(record, position))[1]  # type: ignore
+        followed.apply = lambda record, at, size: (applied.append(at), apply(record, at, size))[1]  # type: ignore
         for timestamp in range(5):
             record = WriteRecord("shard", timestamp, 0, None, None, Column(np.arange(10_000)), 0)
             await writer.append([encode_record(record)])

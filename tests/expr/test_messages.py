@@ -47,6 +47,7 @@ WAYS_OUT = (
     ),
     ("field == 1", "n == 1", ("n = 1", "n === 1", "name = 'x' and n > 1", "n == 1 or 2")),
     ("field != 1", "n != 1", ("n <> 1",)),
+    ("not (field == 1)", "not (n == 1)", ("not n == 1", "NOT n > 1", "not n in [1]")),
     ("1 <= field <= 5", "1 <= n <= 5", ("n between 1 and 5", "n BETWEEN 1 AND 5")),
     ("field == true", "ok == true", ("ok", "not ok", "n == 1 and ok", "ok is true")),
     ("field['key']", "doc['key'] == 1", ("doc.key == 1", "doc->'key' == 1")),

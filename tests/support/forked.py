@@ -100,9 +100,13 @@ def _loaded() -> tuple[socket.socket, subprocess.Popen[bytes]]:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         command = [sys.executable, "-P", __file__, str(theirs.fileno())]
-        nothing = subprocess.DEVNULL
+        # Children inherit `sys.stdout`, which remembers whether it can seek, and their output is a pipe.
         process = subprocess.Popen(
-            command, stdin=nothing, stdout=nothing, pass_fds=[theirs.fileno()], start_new_session=True
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            pass_fds=[theirs.fileno()],
+            start_new_session=True,
         )
     return ours, process
 

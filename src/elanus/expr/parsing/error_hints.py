@@ -35,6 +35,7 @@ _BY_TEXT: Final = [
         (r"\b(?:between|BETWEEN|Between)\b", "write a range as: 1 <= field <= 5"),
         (r"<>", "write inequality as: field != 1"),
         (r"(?<![=!<>])=(?![=~])|===", "write equality as: field == 1"),
+        (r"\b(?:not|NOT)\s+\w+\s*(?:[=!]=|[<>]|(?:in|IN)\b)", "negate a comparison as: not (field == 1)"),
         (r"\b(?:And|Or|Not|In|Like)\b", "write and, or, not, in and like all in lower case or all in upper case"),
         (r"\b[Ii][Ss]\s", "use is only with null; to test a boolean, write: field == true"),
         (r"\b(?:timestamp|date|datetime|TIMESTAMP|DATE)\s*\(?\0", _TIME),

@@ -77,7 +77,7 @@ test-long: $(READY_DEV) ## Every extended test with all its cases, the soak test
 	@$(PY) tools/check_wheel.py --all
 
 test-extended: $(READY_DEV)
-	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS)
+	@CI=1 $(PY) -m pytest $(WORKERS) --durations=20 -m "$(TIER) and not alone and not timed" --ignore $(SEEDS) --ignore tests/docs
 
 test-timed: $(READY_DEV)
 	@CI=1 $(PY) -m pytest -m "$(TIER) and timed"
@@ -106,7 +106,7 @@ test-drills: test-extended
 test-beside: test-concurrent
 test-waiting: test-serial
 
-test-newest: $(READY_NEWEST) ## Client-facing tests with the newest pymilvus, in the server, in the client and in both; part of `make ci`
+test-newest: $(READY_NEWEST) ## Client-facing tests and the manual's examples with the newest pymilvus, in the server, in the client and in both; part of `make ci`
 	@ELANUS_OTHER_CLIENT=$(NEWEST) $(PY) -m pytest $(WORKERS) -m "not extended" tests/clients
 	@ELANUS_OTHER_CLIENT=$(PY) $(NEWEST) -m pytest $(WORKERS) -m "not extended" tests/clients tests/wire tests/bad_input tests/reads tests/access/test_gate_table.py
 	@$(NEWEST) -m pytest tests/docs

@@ -32,8 +32,8 @@ import msgspec
 
 from elanus.base.errors import InUseError, OverloadedError, ReplyLostError, UnavailableError
 from elanus.base.limits import INTERNAL_CALLS_MAX, INTERNAL_MESSAGE_BYTES_MAX
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.link.dispatch import ERROR_MARK, Answers, Observe, Report
 from elanus.link.frames import Body, Connection, FrameKind
 from elanus.nodes.protocols.codec import RoleCall, decode_error, methods

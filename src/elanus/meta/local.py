@@ -34,8 +34,8 @@ from elanus.base.errors import (
     UnavailableError,
 )
 from elanus.base.limits import META_TRANSACTION_OPERATIONS_MAX
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.meta.state import State
 from elanus.meta.store import (
     NO_LEASE,

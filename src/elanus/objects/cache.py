@@ -36,8 +36,8 @@ import msgspec
 from elanus.base.crc32 import crc32
 from elanus.base.errors import CorruptedError, DiskFullError, ElanusError, OutcomeUnknownError, StorageError, check
 from elanus.base.limits import GIB, MIB
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.model.segment import FileRef
 from elanus.objects.store import Content, ObjectInfo, ObjectNotFoundError, ObjectStore, check_key, check_readable_key
 

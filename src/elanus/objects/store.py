@@ -10,6 +10,10 @@ Every implementation has these invariants, which `testing.conformance.objects` c
 A key consists of components joined by '/'. The last one names the object and the others are directories. Components
 contain letters, digits and `._-`. Directories contain no dot, and no component starts with one. An object's key must
 not also be a directory, because some stores list nothing below an object.
+
+A store with a size-limited disk cache also lets its users pin files.
+A mapped file can be unlinked, but its disk space is not freed. So a user that maps a file for longer than one call pins
+it first and unpins it after dropping every mapping. A pinned file is not evicted and counts towards the limit.
 """
 
 from __future__ import annotations
@@ -17,11 +21,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
 from elanus.base.errors import Action, ElanusError, InvariantError
+from elanus.model.segment import FileRef
 
 Buffer = bytes | bytearray | memoryview
 Content = Buffer | Sequence[Buffer]
@@ -149,3 +154,24 @@ def size_of(data: Content) -> int:
     if isinstance(data, bytes):
         return len(data)
     return sum(view.nbytes for view in buffers(data))
+
+
+@runtime_checkable
+class Lender(Protocol):
+    """An `ObjectStore` with a size-limited cache whose files can be pinned."""
+
+    @property
+    def lent_bytes_max(self) -> int:
+        """Limit on the total size of pinned files. Callers must enforce it."""
+        ...
+
+    async def lend(self, file: FileRef) -> memoryview:
+        """Verify and map the object, and pin its copy until a matching `give_back`.
+
+        Raises CorruptedError if it is damaged and ObjectNotFoundError if it is missing.
+        """
+        ...
+
+    def give_back(self, file: FileRef) -> None:
+        """Release one pin, after dropping its mapping. The copy can be evicted once no pin remains."""
+        ...

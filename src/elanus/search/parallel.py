@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
-from elanus.base.runtime.futures import look_at
+from elanus.base.runtime.tasks import look_at
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -17,15 +17,6 @@ from elanus.model.schema import DEFAULT_DATABASE
 from elanus.nodes.protocols.contracts import Frontend
 from elanus.quotas.rates import Quota
 from elanus.wire import handlers
-from elanus.wire.auth.required_privileges import (
-    ANYBODY,
-    DESCRIBE_IF_NAMED,
-    Need,
-    needs,
-    seen_collections,
-    seen_databases,
-    seen_sizes,
-)
 from elanus.wire.convert import (
     decode,
     decode_data,
@@ -41,7 +32,18 @@ from elanus.wire.convert import (
     snapshots,
 )
 from elanus.wire.proto import writer
-from elanus.wire.rpc_spec import Call, Decode, Encode
+from elanus.wire.rpc_spec import (
+    ANYBODY,
+    DESCRIBE_IF_NAMED,
+    Call,
+    Decode,
+    Encode,
+    Need,
+    needs,
+    seen_collections,
+    seen_databases,
+    seen_sizes,
+)
 from elanus.wire.status import describe_status_of, in_response, status_of
 
 _LISTED_ROWS_MAX: Final = 1 << 20

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from elanus.base.errors import UnavailableError
-from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.tasks import open_outcome, settle
 
 
 def test_first_outcome_wins_and_unobserved_error_is_not_logged() -> None:

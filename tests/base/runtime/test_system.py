@@ -18,7 +18,7 @@ import pytest
 from elanus.base.errors import InUseError, OverloadedError, StorageError, UnavailableError
 from elanus.base.process.directory_lock import FolderLock
 from elanus.base.runtime.system import RealRuntime, real_runtime
-from elanus.base.runtime.task_scope import TaskScope
+from elanus.base.runtime.tasks import TaskScope
 from elanus.base.runtime.thread_pools import (
     BACKGROUND_NICENESS,
     BACKGROUND_THREADS,

@@ -25,7 +25,7 @@ from elanus.model.requests import (
 from elanus.model.schema_changes import DropField
 from elanus.model.types import DataType
 from elanus.nodes.protocols.contracts import Definitions, Frontend
-from elanus.nodes.protocols.schema import SchemaChanges
+from elanus.nodes.protocols.data_management import SchemaChanges
 from tests.nodes.proxy.fake_roles import Bench
 from tests.nodes.proxy.requests import ID, VECTOR, expect, query, schema, search
 

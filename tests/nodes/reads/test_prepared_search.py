@@ -19,11 +19,10 @@ from elanus.model.requests import AddFieldRequest, Consistency
 from elanus.model.schema import FieldSchema
 from elanus.model.schema_changes import ChangeSchemaRequest, DropField
 from elanus.model.types import ConsistencyLevel, DataType
-from elanus.nodes.protocols.prepared_search import ShardRepeat
+from elanus.nodes.prepared_search import collection, segments
+from elanus.nodes.prepared_search.contract import ShardRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads
-from elanus.nodes.proxy.reads import prepared_search
 from elanus.nodes.query import node as query_node
-from elanus.search import prepared
 from elanus.testing.harness.standalone import Options, World
 from tests.nodes.node_calls import Client, python_values, rows, run
 
@@ -245,12 +244,12 @@ def test_search_over_inline_budget_is_not_started(shard_count: int, monkeypatch:
         assert len(searched) > 1  # one per segment
         searched.clear()
         calls = Calls(world, monkeypatch)
-        monkeypatch.setattr(prepared_search, "LoopTime", OneStep)
+        monkeypatch.setattr(collection, "LoopTime", OneStep)
         assert await outcome(client, [9, 0], 1) == expected
         assert not searched
         assert (calls.reads, calls.repeats) == (1, 0), "the repeats stay good"
 
-    monkeypatch.setattr(prepared, "planned", noted)
+    monkeypatch.setattr(segments, "planned", noted)
     run(scenario, Options(segment_bytes_max=3500))
 
 

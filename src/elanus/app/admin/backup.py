@@ -28,8 +28,8 @@ from typing import Final
 from elanus.app.admin.store_migration import Say, is_whole
 from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
-from elanus.base.runtime.bounded_gather import side_by_side
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import side_by_side
 from elanus.meta.backup_manifest import (
     BACKUP_ENDING,
     BACKUPS_PREFIX,

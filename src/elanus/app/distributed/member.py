@@ -26,7 +26,7 @@ from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.proxy.proxy import Proxy
 from elanus.nodes.query.node import QueryNode
 from elanus.nodes.streaming.node import StreamingNode
-from elanus.objects.cache_pins import Lender
+from elanus.objects.store import Lender
 
 ROLE_NAMES: Final = ("coordinator", "streaming", "query", "data", "proxy")
 DRAIN_POLL_S: Final = 0.1

@@ -17,8 +17,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from elanus.base.errors import Action, ElanusError, OverloadedError
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.tasks import open_outcome, settle
 
 PENDING_MAX: Final = 1024
 START_S_MAX: Final = 600.0

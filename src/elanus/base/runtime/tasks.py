@@ -1,4 +1,4 @@
-"""Supervised asyncio tasks. No other module creates tasks.
+"""Supervised asyncio tasks, task scopes, shared futures and bounded concurrency. No other module creates tasks.
 
 Invariant: a task that ends with an exception other than cancellation is reported to `on_failure` exactly once, whether
 or not it is awaited. A reference to every running task is held here, because Python may garbage-collect an unreferenced
@@ -8,10 +8,11 @@ one.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import Any, Final, TypeVar
 
-from elanus.base.runtime.interfaces import Job
+from elanus.base.errors import FencedError, UnavailableError
+from elanus.base.runtime.interfaces import Job, Tasks
 
 T = TypeVar("T")
 
@@ -77,3 +78,115 @@ class LoopTasks:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._on_failure(task.get_name(), error)
+
+
+_JOBS_BEFORE_SWEEP: Final = 64
+
+
+class TaskScope:
+    """An `interfaces.Tasks` that wraps another and tracks the tasks it spawns.
+
+    A task that raises `FencedError` does not fail the process: a newer owner has taken over, so `lost` is called, and
+    the scope's owner should then call `end`. No task can be spawned after that.
+    """
+
+    def __init__(self, tasks: Tasks, lost: Callable[[], None]) -> None:
+        self._tasks = tasks
+        self._lost = lost
+        self._jobs: list[tuple[Job, Coroutine[Any, Any, Any]]] = []
+        self._sweep_at = _JOBS_BEFORE_SWEEP
+        self._ended = False
+
+    def spawn(self, coroutine: Coroutine[Any, Any, Any], *, name: str) -> Job:
+        """Start a task in this scope. Raises UnavailableError if the scope has ended."""
+        if self._ended:
+            coroutine.close()
+            raise UnavailableError(f"{name}: this node no longer runs this work; retry the request")
+        if len(self._jobs) >= self._sweep_at:
+            self._jobs = [one for one in self._jobs if not one[0].done()]
+            self._sweep_at = 2 * len(self._jobs) + _JOBS_BEFORE_SWEEP
+        job = self._tasks.spawn(self._run(coroutine), name=name)
+        self._jobs.append((job, coroutine))
+        return job
+
+    async def _run(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        try:
+            await coroutine
+        except FencedError:
+            self._lost()
+
+    async def timeout(self, seconds: float, coroutine: Coroutine[Any, Any, T]) -> T:
+        return await self._tasks.timeout(seconds, coroutine)
+
+    def report(self, name: str, error: Exception) -> None:
+        self._tasks.report(name, error)
+
+    async def end(self) -> None:
+        """Cancel every task and wait until all have ended."""
+        self._ended = True
+        jobs = tuple(self._jobs)
+        for job, _ in jobs:
+            job.cancel()
+        for job, coroutine in jobs:
+            await job.wait()
+            # A task cancelled before it started never awaited its coroutine, which Python would warn about.
+            coroutine.close()
+
+
+def open_outcome() -> asyncio.Future[Any]:
+    """Create a pending future whose exception does not have to be retrieved."""
+    outcome = asyncio.get_running_loop().create_future()
+    outcome.add_done_callback(look_at)
+    return outcome
+
+
+def look_at(outcome: asyncio.Future[Any]) -> None:
+    """Mark the future's exception as retrieved, so that asyncio does not log it at garbage collection."""
+    if not outcome.cancelled():
+        outcome.exception()
+
+
+def settle(outcome: asyncio.Future[T], result: T | BaseException) -> None:
+    """Set the future's result or exception, unless it is already done or cancelled."""
+    if outcome.done():
+        return
+    if isinstance(result, BaseException):
+        outcome.set_exception(result)
+    else:
+        outcome.set_result(result)
+
+
+async def settle_by(outcome: asyncio.Future[T], steps: Awaitable[T]) -> None:
+    """Await `steps` and pass the result or exception to `outcome`. Cancellation is not passed on."""
+    try:
+        settle(outcome, await steps)
+    except Exception as error:
+        settle(outcome, error)
+
+
+async def gather_all(calls: Sequence[Awaitable[None]]) -> None:
+    """Wait for all calls, then raise the first failure."""
+    for outcome in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+
+
+AT_ONCE: Final = 4
+
+
+async def side_by_side(steps: Iterable[Callable[[], Awaitable[None]]], at_once: int = AT_ONCE) -> None:
+    """Run all steps, `at_once` at a time. After a failure, start no more, wait for those in flight, and raise."""
+    waiting, has_failed = iter(steps), False
+
+    async def take() -> None:
+        nonlocal has_failed
+        while not has_failed and (step := next(waiting, None)):
+            try:
+                await step()
+            except BaseException:
+                has_failed = True
+                raise
+
+    for outcome in await asyncio.gather(*(take() for _ in range(at_once)), return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome

@@ -22,7 +22,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple, TypeVar
 
 from elanus.base.errors import OverloadedError
-from elanus.base.runtime.futures import settle
+from elanus.base.runtime.tasks import settle
 
 T = TypeVar("T")
 

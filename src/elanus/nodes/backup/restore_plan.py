@@ -8,8 +8,8 @@ from itertools import count
 
 import msgspec
 
-from elanus.base.runtime.bounded_gather import side_by_side
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import side_by_side
 from elanus.meta.backup_manifest import CollectionMoment
 from elanus.meta.records import Collection, LoadRecord
 from elanus.model.channel import ORIGIN, Position

@@ -12,8 +12,8 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError
 from elanus.base.limits import MIB
-from elanus.base.runtime.bounded_gather import side_by_side
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import side_by_side
 from elanus.meta.backup_manifest import BACKUP_ENDING, BACKUPS_PREFIX, Moment, decode_moment, encode_moment
 from elanus.model.errors import BadParameterError
 from elanus.model.segment import FileRef

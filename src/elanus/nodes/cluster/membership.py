@@ -17,9 +17,9 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from elanus.base.errors import Action, ElanusError, FencedError, ReplyLostError, UnavailableError, if_possible
-from elanus.base.runtime.futures import open_outcome, settle, settle_by
 from elanus.base.runtime.interfaces import Runtime, Tasks
 from elanus.base.runtime.periodic import Loop, Pace
+from elanus.base.runtime.tasks import open_outcome, settle, settle_by
 from elanus.meta.catalog import create_or_replace, fetch, run
 from elanus.meta.follow import follow
 from elanus.meta.records import NODE_ID_BOUND, NODES, NodeIdBound, NodeRecord, decode, encode

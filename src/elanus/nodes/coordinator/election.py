@@ -19,7 +19,7 @@ from typing import Final, Protocol
 from elanus.base.errors import Action, ElanusError, if_possible
 from elanus.base.runtime.interfaces import Job
 from elanus.base.runtime.periodic import Loop, Pace
-from elanus.base.runtime.task_scope import TaskScope
+from elanus.base.runtime.tasks import TaskScope
 from elanus.meta.catalog import create, elected
 from elanus.meta.manifests import RecentHeads
 from elanus.meta.records import ELECTION, Election

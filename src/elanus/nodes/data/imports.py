@@ -19,8 +19,8 @@ from elanus.base.errors import Action, CorruptedError, ElanusError, StorageError
 from elanus.base.limits import MIB
 from elanus.base.process.malloc_tuning import release_memory
 from elanus.base.process.memory_budget import Consumer
-from elanus.base.runtime.futures import gather_all
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import gather_all
 from elanus.functions.contract import Services
 from elanus.functions.schema_functions import SchemaFunctions
 from elanus.model.columns import Batch, Column, concatenate

@@ -78,11 +78,9 @@ from elanus.model.ttl import Expiry
 from elanus.model.wal_records import Definition, ShardChange
 from elanus.nodes.protocols.backup import BackupKeeping, MomentSharing
 from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
+from elanus.nodes.protocols.data_management import ImportJobs, ImportTasks, SchemaChanges, Snapshots
 from elanus.nodes.protocols.health import ConditionSource, StoreHealth
-from elanus.nodes.protocols.imports import ImportJobs, ImportTasks
 from elanus.nodes.protocols.reads import SegmentRead, SegmentReading, ShardReading
-from elanus.nodes.protocols.schema import SchemaChanges
-from elanus.nodes.protocols.snapshots import Snapshots
 from elanus.quotas.rates import Quota
 from elanus.quotas.storage import StoredSize
 

@@ -45,8 +45,9 @@ from elanus.model.segment import FileRef, IndexFile, Manifest, SegmentEntry
 from elanus.model.types import Metric
 from elanus.nodes.cluster.term_fence import HighestTerm
 from elanus.nodes.crash_journal import CrashJournal
+from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, SegmentRepeat
+from elanus.nodes.prepared_search.segments import Ready, SearchAgain, SegmentsAgain
 from elanus.nodes.protocols.contracts import DeleteRange, NodeStatus, SegmentLoad, SegmentRead
-from elanus.nodes.protocols.prepared_search import RecentDeletes, Refusal, SegmentRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked_each
 from elanus.nodes.query.interim_memory import InterimMemory
 from elanus.nodes.task_cost import VECTOR_BUILD_SCRATCH_BYTES
@@ -57,7 +58,6 @@ from elanus.search.fulltext.bm25_stats import weighed_alone
 from elanus.search.merging.query_results import merged
 from elanus.search.merging.reduce import merging_us
 from elanus.search.parallel import Lanes
-from elanus.search.prepared import Ready, SearchAgain, SegmentsAgain
 from elanus.segment.cache.column_cache import DecodedMemory
 from elanus.segment.cache.file_cache import FileCache, NearFile, ShelvedFiles
 from elanus.segment.deletes import Deletes, concatenate_deletes

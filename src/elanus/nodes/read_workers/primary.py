@@ -34,9 +34,9 @@ from elanus.meta.store import Item, MetaStore, Snapshot
 from elanus.model.channel import Position, pchannel_of
 from elanus.model.errors import ChannelNotAvailableError
 from elanus.nodes.cluster.membership import Peers
+from elanus.nodes.prepared_search.contract import RepeatsSegments, RepeatsShards
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ProxyCache, Query, SegmentLoad, ShardTarget, Streaming
-from elanus.nodes.protocols.prepared_search import RepeatsSegments, RepeatsShards
 from elanus.nodes.protocols.transport import Transport
 from elanus.nodes.read_workers.protocol import Records, Teller
 from elanus.wal.worker_feed import FedLog, StoredRecord

@@ -17,9 +17,9 @@ from elanus.meta.store import Compare, Item, Operation, Snapshot, TransactionRes
 from elanus.model.channel import Position
 from elanus.model.errors import CollectionNotLoadedError, UnsupportedError
 from elanus.model.reads import Found, Hits, ShardRead
+from elanus.nodes.prepared_search.contract import ShardRepeat
 from elanus.nodes.protocols.codec import methods
 from elanus.nodes.protocols.contracts import ShardWrite, Streaming, WriteReply
-from elanus.nodes.protocols.prepared_search import ShardRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, asked_each
 from elanus.nodes.read_workers.protocol import Origin
 from elanus.wal.log import Confirm, Extent, LogWriter

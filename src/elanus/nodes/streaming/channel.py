@@ -56,9 +56,9 @@ from elanus.base.limits import (
     PENDING_WRITES_MAX,
 )
 from elanus.base.runtime.error_isolation import contained
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Job, Runtime
 from elanus.base.runtime.offload import BYTE_US, INLINE_US_MAX, run_weighed
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.model.channel import ORIGIN, Position
 from elanus.model.errors import (
     ChannelNotAvailableError,

@@ -48,6 +48,9 @@ from elanus.model.reads import Found, Hits, ShardRead
 from elanus.model.segment import Manifest
 from elanus.model.wal_records import Definition, ShardChange
 from elanus.nodes.cluster.term_fence import HighestTerm
+from elanus.nodes.prepared_search.contract import Refusal, ShardRepeat
+from elanus.nodes.prepared_search.segments import Ready
+from elanus.nodes.prepared_search.shard import Searchers, shard_again
 from elanus.nodes.protocols.contracts import (
     Coordinator,
     FlushReply,
@@ -57,7 +60,6 @@ from elanus.nodes.protocols.contracts import (
     ShardWrite,
     WriteReply,
 )
-from elanus.nodes.protocols.prepared_search import Refusal, ShardRepeat
 from elanus.nodes.protocols.reads import ReadAnswer, ShardReads, answers
 from elanus.nodes.streaming.backpressure import Backpressure
 from elanus.nodes.streaming.channel import DEFINITIONS_KEPT_MAX, Channel
@@ -70,13 +72,11 @@ from elanus.nodes.streaming.follower import Following
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.limits import StreamingLimits
 from elanus.nodes.streaming.open_channel import OpenChannel, OpenChannels
-from elanus.nodes.streaming.prepared_search import Searchers, shard_again
 from elanus.nodes.streaming.query_batching import Asking, Together
 from elanus.nodes.streaming.recovery import ChannelRecovery
 from elanus.nodes.streaming.shard import Shard
 from elanus.nodes.streaming.wal_truncation import WalTruncator
 from elanus.search.execute import Execution
-from elanus.search.prepared import Ready
 from elanus.wal.log import Log, SharedLog
 
 

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 from elanus.base.errors import ElanusError, ReplyLostError
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Clock
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.model.reads import Found, Hits
 from elanus.nodes.protocols.contracts import Query, SegmentRead
 from elanus.nodes.protocols.reads import ReadAnswer, SegmentReads, asked, asked_each

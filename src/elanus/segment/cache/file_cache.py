@@ -24,12 +24,11 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Runtime
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.model.segment import FileRef
-from elanus.objects.cache_pins import Lender
 from elanus.objects.checksums import map_verified
-from elanus.objects.store import ObjectStore
+from elanus.objects.store import Lender, ObjectStore
 from elanus.segment.cache.eviction import Usage, next_to_leave
 from elanus.segment.cache.remote_rows import FarRows, FarRowsError, KeptPieces, VectorPiece
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from elanus.base.errors import ElanusError, OverloadedError, check
 from elanus.base.limits import LOG_FRAME_BYTES_MAX, PENDING_WRITE_BYTES_MAX, PENDING_WRITES_MAX
-from elanus.base.runtime.futures import settle
+from elanus.base.runtime.tasks import settle
 from elanus.wal.local.format import batch_bytes
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from typing import Final
 
 from elanus.base.errors import CorruptedError, ElanusError, OutcomeUnknownError
 from elanus.base.limits import MIB
-from elanus.base.runtime.futures import open_outcome, settle
 from elanus.base.runtime.interfaces import Job, Runtime
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.model.channel import Position
 from elanus.objects import paths
 from elanus.objects.store import ObjectNotFoundError, ObjectStore

@@ -25,8 +25,7 @@ from elanus.model.requests import AddFieldRequest, CollectionRequest, Request
 from elanus.model.schema import DEFAULT_DATABASE
 from elanus.model.snapshots import RestoreJobsRequest, SnapshotRestoreReply
 from elanus.wire.auth.authenticate import Logins
-from elanus.wire.auth.required_privileges import Need
-from elanus.wire.rpc_spec import Call
+from elanus.wire.rpc_spec import Call, Need
 
 _ADDING: Final = Need("AddCollectionField", ("collection",))
 _ID_FIELDS: Final = {"collection": "authorized_id", "alias": "authorized_alias_id"}

@@ -20,10 +20,9 @@ from elanus.nodes.protocols.backup import Backups, NewFile, NewPart, PieceReques
 from elanus.nodes.protocols.codec import encode_error
 from elanus.quotas.rates import Quota
 from elanus.wire.auth.authenticate import caller_of
-from elanus.wire.auth.required_privileges import Need, needs
 from elanus.wire.dispatch import Calls
 from elanus.wire.rest.origin_check import refusal
-from elanus.wire.rpc_spec import Call
+from elanus.wire.rpc_spec import Call, Need, needs
 
 PREFIX: Final = "/elanus/"
 REFUSED: Final = 409

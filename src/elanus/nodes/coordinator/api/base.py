@@ -23,7 +23,7 @@ import msgspec
 
 from elanus.base.errors import Action, ElanusError, OutcomeUnknownError, UnforeseenError
 from elanus.base.runtime.error_isolation import contained
-from elanus.base.runtime.futures import open_outcome, settle
+from elanus.base.runtime.tasks import open_outcome, settle
 from elanus.meta.catalog import replace, run
 from elanus.meta.store import Transaction
 from elanus.nodes.cluster.coordinator_client import NotLeadingError

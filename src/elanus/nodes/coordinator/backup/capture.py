@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from elanus.base.errors import UnavailableError
-from elanus.base.runtime.futures import gather_all
+from elanus.base.runtime.tasks import gather_all
 from elanus.meta.backup_manifest import CollectionMoment, Moment
 from elanus.meta.catalog import Stored, fetch, fetch_all
 from elanus.meta.records import (

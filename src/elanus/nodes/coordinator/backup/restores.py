@@ -14,7 +14,7 @@ import msgspec
 from elanus.access.restore import RestorePolicy
 from elanus.base.errors import CorruptedError
 from elanus.base.limits import SHARD_COUNT_MAX
-from elanus.base.runtime.futures import gather_all
+from elanus.base.runtime.tasks import gather_all
 from elanus.meta.access import fetch_policy, unpacked
 from elanus.meta.backup_manifest import CollectionMoment, Moment
 from elanus.meta.records import CollectionState, Database, LoadRecord, RestoreRecord

@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 
 from elanus.base.errors import CorruptedError, ElanusError, QuarantinedError, UnavailableError
-from elanus.base.runtime.futures import gather_all
+from elanus.base.runtime.tasks import gather_all
 from elanus.index.errors import IndexParameterError
 from elanus.index.registry import resolve
 from elanus.meta.manifests import Head

@@ -24,7 +24,7 @@ import msgspec
 from elanus.base.errors import PASSING, Action, ElanusError, OutcomeUnknownError, TooLargeError
 from elanus.base.limits import GIB, REASON_LENGTH_MAX
 from elanus.base.runtime.error_isolation import contained
-from elanus.base.runtime.futures import gather_all
+from elanus.base.runtime.tasks import gather_all
 from elanus.index.errors import IndexBuildError
 from elanus.meta.catalog import Stored, create, elected, fetch, fetch_all, remove, replace, run
 from elanus.meta.manifests import Refused, ShardEdit

@@ -12,6 +12,7 @@ from elanus.model.requests import (
     SearchReply,
     SearchRequest,
 )
+from elanus.nodes.prepared_search.collection import RepeatedSearches
 from elanus.nodes.protocols.contracts import Streaming
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.ddl.names import (
@@ -22,7 +23,6 @@ from elanus.nodes.proxy.reads.facets import FacetReader
 from elanus.nodes.proxy.reads.highlights import AnySearch, highlighted, search_highlighted
 from elanus.nodes.proxy.reads.hybrid import HybridReader
 from elanus.nodes.proxy.reads.legacy_iterator import RangePageReader, asks_for_range_page
-from elanus.nodes.proxy.reads.prepared_search import RepeatedSearches
 from elanus.nodes.proxy.reads.reader import Reader
 from elanus.nodes.proxy.reads.search_iterator import PageReader, asks_for_page
 from elanus.nodes.proxy.shard_router import Routes

@@ -20,13 +20,13 @@ from elanus.model.channel import ORIGIN
 from elanus.model.reads import Hits, ShardRead
 from elanus.model.segment import SegmentEntry
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.prepared_search.contract import RecentDeletes, Refusal, RepeatsSegments, SegmentRepeat
+from elanus.nodes.prepared_search.segments import Ready, SearchAgain, all_hits
 from elanus.nodes.protocols.contracts import Query, SegmentRead
-from elanus.nodes.protocols.prepared_search import RecentDeletes, Refusal, RepeatsSegments, SegmentRepeat
 from elanus.nodes.streaming.delegator import BOUNDED_STALENESS_S, Evidence, count_segments, is_seen, visibility_of
 from elanus.nodes.streaming.interim import InterimBuilds
 from elanus.nodes.streaming.shard import Shard, View
 from elanus.search.execute import Execution
-from elanus.search.prepared import Ready, SearchAgain, all_hits
 
 
 class Searchers(NamedTuple):

@@ -20,8 +20,9 @@ from elanus.base.runtime.offload import LoopTime
 from elanus.model.reads import Hits, ShardRead, VectorQuery
 from elanus.model.requests import SearchReply, SearchRequest
 from elanus.model.types import DataType
+from elanus.nodes.prepared_search.contract import Refusal, RepeatsShards, ShardRepeat, never_waits
+from elanus.nodes.prepared_search.segments import Ready, all_hits, is_repeatable
 from elanus.nodes.protocols.contracts import Streaming
-from elanus.nodes.protocols.prepared_search import Refusal, RepeatsShards, ShardRepeat, never_waits
 from elanus.nodes.proxy.cache import CollectionCache
 from elanus.nodes.proxy.collection_info import CollectionEntry
 from elanus.nodes.proxy.reads.consistency import freshness
@@ -29,7 +30,6 @@ from elanus.nodes.proxy.reads.legacy_iterator import asks_for_range_page
 from elanus.nodes.proxy.reads.reader import Reader, page_reply
 from elanus.nodes.proxy.reads.search_iterator import asks_for_page
 from elanus.nodes.proxy.reads.search_plan import SearchPlan, checked_queries, search_plan
-from elanus.search.prepared import Ready, all_hits, is_repeatable
 
 _NEVER: Final = "never"
 """Cached for a request pattern that cannot be prepared."""

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from elanus.base.runtime.bounded_gather import side_by_side
+from elanus.base.runtime.tasks import side_by_side
 
 
 def test_no_step_starts_after_a_failure_and_those_in_flight_finish() -> None:

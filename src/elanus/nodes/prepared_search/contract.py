@@ -1,4 +1,4 @@
-"""Prepared searches: reuse the plan when only the query vector changes. In-process roles only.
+"""What streaming and query nodes offer to a prepared search.
 
 A role that has served a read can return a "repeat" for it: a synchronous function that plans the same read for other
 queries. Once every part of a request is planned, the searches run without yielding to the event loop in between, and
@@ -22,8 +22,8 @@ from elanus.base.runtime.offload import LoopTime
 from elanus.model.channel import Position
 from elanus.model.reads import ShardRead
 from elanus.model.types import ConsistencyLevel
+from elanus.nodes.prepared_search.segments import Ready
 from elanus.nodes.protocols.contracts import SegmentRead
-from elanus.search.prepared import Ready
 from elanus.segment.deletes import DeleteLog
 
 _LEVELS: Final = (ConsistencyLevel.BOUNDED, ConsistencyLevel.EVENTUALLY)

@@ -1,4 +1,4 @@
-"""The collection snapshot RPCs, mixed into the protocols in `contracts`.
+"""The RPCs for schema changes, bulk imports and snapshots, mixed into the protocols in `contracts`.
 
 A snapshot is a backup point (`protocols.backup`) of one collection, retained until it is dropped. An exported snapshot
 is a backup of that collection, which any server can restore.
@@ -8,7 +8,16 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from elanus.model.requests import CollectionRequest
+from elanus.model.imports import (
+    ImportedSegment,
+    ImportJobReply,
+    ImportJobsRequest,
+    ImportRequest,
+    ImportSurvey,
+    ImportTask,
+)
+from elanus.model.requests import AddFieldRequest, ChangeFunctionRequest, CollectionRequest
+from elanus.model.schema_changes import ChangeSchemaRequest
 from elanus.model.snapshots import (
     CreateSnapshotRequest,
     ExportSnapshotRequest,
@@ -22,6 +31,42 @@ from elanus.model.snapshots import (
     SnapshotRestoreReply,
 )
 from elanus.nodes.protocols.call_traits import Effect, call, reads, repeatable
+
+
+class SchemaChanges(Protocol):
+    """Schema changes. Each is atomic, and has reached every shard and proxy when it returns."""
+
+    async def add_field(self, request: AddFieldRequest) -> None: ...
+
+    async def change_function(self, request: ChangeFunctionRequest) -> None:
+        """Add a function to existing fields, or remove it."""
+        ...
+
+    async def change_schema(self, request: ChangeSchemaRequest) -> None: ...
+
+
+class ImportJobs(Protocol):
+    """Client calls, which a proxy validates and forwards to the coordinator."""
+
+    @call(Effect.MORE)
+    async def begin_import(self, request: ImportRequest) -> int:
+        """Start an import and return the job id. All later writes are newer than the imported rows."""
+        ...
+
+    @reads
+    async def import_jobs(self, request: ImportJobsRequest) -> tuple[ImportJobReply, ...]:
+        """List import jobs, newest first."""
+        ...
+
+
+class ImportTasks(Protocol):
+    """The data node's import calls."""
+
+    @reads
+    async def survey_files(self, files: tuple[str, ...]) -> ImportSurvey: ...
+
+    @call(Effect.SAME, lasts=True)
+    async def import_files(self, task: ImportTask) -> tuple[ImportedSegment, ...]: ...
 
 
 class Snapshots(Protocol):
